@@ -25,7 +25,7 @@ const commit =
   Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown";
 
 /** The same for both runtimes; `words` come first. */
-function bundle(...words: readonly string[]): void {
+function bundle(...args: readonly string[]): void {
   const command = [
     process.execPath,
     "build",
@@ -34,7 +34,7 @@ function bundle(...words: readonly string[]): void {
     "--format=esm",
     `--define=process.env.IRONMESH_VERSION="${version}"`,
     `--define=process.env.IRONMESH_COMMIT="${commit}"`,
-    ...words,
+    ...args,
     "cli/main.ts",
     "agent/thread/worker.ts",
     "agent/thread/compiler.ts",
@@ -69,9 +69,9 @@ function epochOfBuild(): number {
 
 /** The dashboard's script is bundled by a macro, so the executable's own metafile does not list its packages. */
 function writePageMetafile(path: string): void {
-  const words = ["build", "--target=browser", "--minify", "registry/dashboard/page/main.ts"];
+  const args = ["build", "--target=browser", "--minify", "registry/dashboard/page/main.ts"];
   const outputs = [`--metafile=${path}`, `--outfile=${path}.js`];
-  const { success, stderr } = Bun.spawnSync([process.execPath, ...words, ...outputs]);
+  const { success, stderr } = Bun.spawnSync([process.execPath, ...args, ...outputs]);
   if (!success) throw new Error(`cannot bundle the dashboard: ${stderr.toString()}`);
 }
 
@@ -103,7 +103,7 @@ async function buildPackages(directory: string): Promise<void> {
     const bundled = bundledPackages(
       metafiles.map((path) => JSON.parse(readFileSync(path, "utf8"))),
     );
-    const what = {
+    const input = {
       executable,
       architecture,
       epoch,
@@ -111,7 +111,7 @@ async function buildPackages(directory: string): Promise<void> {
       bundled,
       version: `${version}+${time}`,
     };
-    names.push(...makePackages(what));
+    names.push(...makePackages(input));
   }
   rmSync(work, { recursive: true });
   writeChecksums(directory, names);
@@ -171,19 +171,19 @@ const RUN_BUNDLE = `run the bundle: \`deno run --allow-all --no-remote ${DENO_BU
 const NAME_DENORT =
   "name the file of Deno's release denort-x86_64-unknown-linux-gnu.zip (or -aarch64-), of this very version, in DENORT_BIN";
 
-function whyNotCompiled(said: string): string {
-  return said.includes("base binary") || said.includes("denort")
-    ? `\`deno compile\` puts the bundle into a base binary, denort, which is not in Deno's npm package and could not be had. Either ${NAME_DENORT}, or ${RUN_BUNDLE}. Deno said:\n${said}`
-    : `\`deno compile\` failed. Deno said:\n${said}`;
+function whyNotCompiled(output: string): string {
+  return output.includes("base binary") || output.includes("denort")
+    ? `\`deno compile\` puts the bundle into a base binary, denort, which is not in Deno's npm package and could not be had. Either ${NAME_DENORT}, or ${RUN_BUNDLE}. Deno said:\n${output}`
+    : `\`deno compile\` failed. Deno said:\n${output}`;
 }
 
 /** Undefined: it is. \`deno compile\` takes any file as its base; into a whole Deno, say, it puts a bundle that never runs. */
 function whyNotOurs(outfile: string): string | undefined {
   const started = Bun.spawnSync([resolve(outfile), "--version"], { stderr: "pipe" });
-  const said = started.stdout.toString().trim() || started.stderr.toString().trim();
-  if (started.success && said === `meshctl ${version} (${commit})`) return undefined;
+  const output = started.stdout.toString().trim() || started.stderr.toString().trim();
+  if (started.success && output === `meshctl ${version} (${commit})`) return undefined;
   const base = process.env["DENORT_BIN"] ?? "what it was compiled into";
-  return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${said.split("\n")[0]}". Either ${NAME_DENORT}, or ${RUN_BUNDLE}`;
+  return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${output.split("\n")[0]}". Either ${NAME_DENORT}, or ${RUN_BUNDLE}`;
 }
 
 if (values.packages && values.repository !== undefined)

@@ -8,32 +8,32 @@ import type { Log } from "./base/log.ts";
 import { err } from "./base/result.ts";
 import { FIRST_RULES_SLOT, type SharedSlots } from "./base/slots.ts";
 import { AgentLogs } from "./control/admin/agent-logs.ts";
-import { ExplainDesk } from "./control/admin/explain.ts";
-import { isWindow, Windows } from "./control/admin/listeners.ts";
+import { ExplainHandler } from "./control/admin/explain.ts";
+import { AdminListeners, isAdminListener } from "./control/admin/listeners.ts";
 import { MetricsExport } from "./control/admin/metrics-export.ts";
 import type { AdminSource } from "./control/admin/routes.ts";
-import { ServiceLife } from "./control/admin/systemd-status.ts";
-import type { WatchDesk } from "./control/admin/tap.ts";
+import { SystemdStatus } from "./control/admin/systemd-status.ts";
+import type { TapHandler } from "./control/admin/tap.ts";
 import { type Control, startControl } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
 import { ContainerWatch } from "./control/host/container-watch.ts";
-import { NameBoard } from "./control/host/dns-cache.ts";
+import { DnsCache } from "./control/host/dns-cache.ts";
 import { HostRedirect } from "./control/host/host-redirect.ts";
-import { ProbesWhenDeclared } from "./control/host/probes-when-declared.ts";
-import { HostNamesWatch } from "./control/host/resolver-watcher.ts";
+import { LazyProbes } from "./control/host/lazy-probes.ts";
+import { ResolverWatcher } from "./control/host/resolver-watcher.ts";
 import { TaskNetworks } from "./control/host/task-networks.ts";
-import { IssuerKeyBoard } from "./control/identity/jwks-refresher.ts";
+import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
 import { DataThreads } from "./control/supervisor/data-threads.ts";
 import { ThreadCount } from "./control/supervisor/thread-count.ts";
 import type { FromThread, ThreadKeys, ToThread } from "./control/supervisor/thread-messages.ts";
-import { BuildSwitch, troubleOf } from "./control/upgrade/build-switch.ts";
+import { BuildSwitch, healthProblemOf } from "./control/upgrade/build-switch.ts";
 import { type Generations, makeGenerations } from "./control/upgrade/generations.ts";
 import { holdsRelays, MOVE_LIMIT_MS, RelayMoves } from "./control/upgrade/relay-moves.ts";
 import { Upgrade } from "./control/upgrade/upgrade.ts";
 import { ContainerCgroups } from "./os/host/container-cgroups.ts";
-import { followContainers } from "./os/host/container-names.ts";
+import { watchContainers } from "./os/host/container-names.ts";
 import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";
 import { readHostResolvers } from "./os/host/host-resolvers.ts";
 import { ownersOfHost } from "./os/host/host-users.ts";
@@ -42,8 +42,8 @@ import { closeLeftBehind, type LeftBehind } from "./os/loop/leaked-fds.ts";
 import { findBuilds, signalProcess } from "./os/process/builds.ts";
 import { hostRunner } from "./os/process/exec.ts";
 import {
-  type KeptDescriptor,
-  managerWords,
+  managerEnv,
+  type NamedDescriptor,
   Notifier,
   type ServiceManager,
 } from "./os/process/sd-notify.ts";
@@ -51,13 +51,13 @@ import { findPredecessor, type Predecessor, startSuccessor } from "./os/process/
 import { isUnitStopping } from "./os/process/unit-job.ts";
 import { systemClock, systemTimers } from "./os/sys/clock.ts";
 import { FilePages, filePagesKib } from "./os/sys/file-pages.ts";
-import { collectGarbage, MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/sys/memory.ts";
+import { collectGarbage, MemoryTrimmer, offerToOomKiller, shrinkHeap } from "./os/sys/memory.ts";
 import { startThread } from "./os/sys/thread.ts";
 import { Waiters } from "./os/sys/waiters.ts";
 import { endListeners, storedName, threadOf } from "./os/tcp/listener-names.ts";
 import { wholeSnapshot } from "./policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "./policy/snapshot.ts";
-import { TakenWatch, thisHost } from "./redirect/port-conflict-watcher.ts";
+import { PortConflictWatcher, thisHost } from "./redirect/port-conflict-watcher.ts";
 import {
   CALLER_SLOTS,
   namesConfig,
@@ -90,7 +90,7 @@ export class Agent {
   readonly #random = new SeededRandom(crypto.getRandomValues(new Int32Array(1))[0] as number);
   readonly #logs: AgentLogs;
   readonly #log: Log;
-  #watches: WatchDesk | undefined;
+  #taps: TapHandler | undefined;
   /** What most parts are given. */
   readonly #deps: {
     readonly clock: Clock;
@@ -104,16 +104,16 @@ export class Agent {
   readonly #threads: DataThreads;
   readonly #threadCount: ThreadCount;
   readonly #listensIpv6: boolean;
-  readonly #hostNames: HostNamesWatch;
-  readonly #names: NameBoard;
-  readonly #issuerKeys: IssuerKeyBoard;
+  readonly #hostNames: ResolverWatcher;
+  readonly #names: DnsCache;
+  readonly #issuerKeys: JwksRefresher;
   readonly #redirect: HostRedirect;
-  readonly #taken: TakenWatch;
+  readonly #portConflicts: PortConflictWatcher;
   readonly #containers: ContainerWatch;
   readonly #taskNetworks: TaskNetworks;
-  readonly #probes: ProbesWhenDeclared;
+  readonly #probes: LazyProbes;
   readonly #pool: GossipPool;
-  readonly #windows: Windows;
+  readonly #adminListeners: AdminListeners;
   readonly #metrics: MetricsExport;
   #predecessor = findPredecessor();
   readonly #upgrade: Upgrade;
@@ -121,19 +121,19 @@ export class Agent {
   readonly #moves: RelayMoves;
   readonly #generations: Generations;
   #control: Control | undefined;
-  readonly #tidy: MemoryTidy;
+  readonly #memoryTrimmer: MemoryTrimmer;
   #pages: FilePages | undefined;
-  #held = new Set<string>();
+  #keyedIdentities = new Set<string>();
   #serving: { readonly epoch: number; readonly version: number } | undefined;
-  #hasHeardServer = false;
+  #hasServerVersion = false;
   /** Told when keys or served versions change. */
   readonly #waiters = new Waiters();
-  readonly #desk = new ExplainDesk({
+  readonly #explainHandler = new ExplainHandler({
     find: (id) => this.#threads.decision(id),
     snapshot: () => this.#wholeSnapshot(),
   });
-  readonly #unable = Promise.withResolvers<never>();
-  readonly #life: ServiceLife;
+  readonly #fatalError = Promise.withResolvers<never>();
+  readonly #systemd: SystemdStatus;
   readonly #manager: ServiceManager;
   readonly #notifier: Notifier | undefined;
 
@@ -147,7 +147,7 @@ export class Agent {
     this.#notifier = notifySocket === undefined ? undefined : new Notifier(notifySocket);
     this.#logs = new AgentLogs(options, {
       ...{ clock: this.#clock, timers: this.#timers },
-      onLevel: () => this.#threads.followLogLevel(),
+      onLevel: () => this.#threads.syncLogLevel(),
     });
     this.#log = this.#logs.log;
     this.#deps = {
@@ -157,7 +157,7 @@ export class Agent {
       log: this.#log,
     };
     this.#threadCount = new ThreadCount(options.stateDir, this.#log);
-    this.#tidy = new MemoryTidy({
+    this.#memoryTrimmer = new MemoryTrimmer({
       timers: this.#timers,
       ...{ shrinkHeap, collectGarbage, filePagesKib },
       dropCleanPages: () => {
@@ -165,7 +165,7 @@ export class Agent {
         this.#pages.drop();
       },
     });
-    this.#hostNames = new HostNamesWatch(options.dns && options.redirect !== "none", {
+    this.#hostNames = new ResolverWatcher(options.dns && options.redirect !== "none", {
       ...this.#deps,
       readResolvers: readHostResolvers,
       hostAddresses,
@@ -174,23 +174,23 @@ export class Agent {
         if (!this.#upgrade.isDone) void this.#redirect.useResolvers(names.captured);
       },
     });
-    this.#names = new NameBoard({
+    this.#names = new DnsCache({
       slots: this.#slots,
       log: this.#log,
       nowMs: () => this.#clock.nowMs(),
       want: (name) => this.#threads.lookUp([name], []),
       drop: (name) => this.#threads.lookUp([], [name]),
-      tell: (names) => this.#threads.tellNames(names),
+      publish: (names) => this.#threads.publishNames(names),
     });
-    this.#issuerKeys = new IssuerKeyBoard({
+    this.#issuerKeys = new JwksRefresher({
       ...this.#deps,
       store: issuerKeyStore(options.stateDir, () => !this.#upgrade.isDone),
       fetch: async (url, timeoutMs) => {
         const { fetchIssuerKeys } = await import("./control/identity/jwks-fetch.ts"); // few hosts need it
-        const { plane, client } = this.#control ?? {};
-        return fetchIssuerKeys(url, timeoutMs, { snapshot: plane?.snapshot, client });
+        const { applier, client } = this.#control ?? {};
+        return fetchIssuerKeys(url, timeoutMs, { snapshot: applier?.snapshot, client });
       },
-      tell: (keys) => this.#threads.tellIssuerKeys(keys),
+      publish: (keys) => this.#threads.publishIssuerKeys(keys),
     });
     this.#threads = new DataThreads({
       ...this.#deps,
@@ -199,28 +199,28 @@ export class Agent {
       spawn: (events) => startThread<FromThread, ToThread>(events),
       closeLeftBehind: (left, sets) => this.#closeLeftBehind(left, sets),
       writeAccess: (...batch) => this.#logs.writeAccess(...batch),
-      onWatched: (turn, calls) => this.#watches?.heard(turn, calls),
-      onFewer: () => this.#tidy.soon(), // what it left here
-      onHostLost: (host) => this.#pool.lose(host),
-      onHeartbeatNews: (news) => this.#pool.hearHeartbeats(news),
+      onWatched: (requestId, calls) => this.#taps?.onReply(requestId, calls),
+      onScaledDown: () => this.#memoryTrimmer.soon(), // what it left here
+      onHostLost: (host) => this.#pool.markUnreachable(host),
+      onHeartbeatEvent: (event) => this.#pool.onHeartbeatEvent(event),
       onHostChanged: () => {
         if (!this.#upgrade.isDone) {
-          this.#taskNetworks.look();
+          this.#taskNetworks.poll();
           this.#redirect.hostChanged();
         }
-        this.#taken.hostChanged();
-        this.#hostNames.look();
+        this.#portConflicts.hostChanged();
+        this.#hostNames.check();
       },
       onServing: (epoch, version) => {
         this.#serving = { epoch, version };
         this.#waiters.wake();
       },
-      onMoving: (thread, message) => this.#moves.heard(thread, message),
-      onSeries: (series) => this.#metrics.noteSeries(series),
-      onUnable: this.#unable.reject,
+      onMoving: (thread, message) => this.#moves.onMessage(thread, message),
+      onSeries: (series) => this.#metrics.onSeries(series),
+      onFatal: this.#fatalError.reject,
     });
     this.#moves = new RelayMoves(
-      { relaysMax: options.connectionsMax, kept: this.#kept.filter(holdsRelays) },
+      { relaysMax: options.connectionsMax, kept: this.#inherited.filter(holdsRelays) },
       { ...this.#deps, slots: this.#slots, threads: () => this.#threads.all },
     );
     this.#pool = new GossipPool(
@@ -232,14 +232,14 @@ export class Agent {
         onChange: () => this.#threads.hostsChanged(),
       },
     );
-    this.#unable.promise.catch(() => {}); // told by start(), or by whoever waits for `unable`
+    this.#fatalError.promise.catch(() => {}); // told by start(), or by whoever waits for `unable`
     const cgroups = new ContainerCgroups(options.stateDir);
     const namespaces = new NetworkNamespaces();
     this.#taskNetworks = new TaskNetworks({
       ...this.#deps,
       read: (owners) => namespaces.read(owners),
       cgroupOfContainer: (name) => cgroups.of(name),
-      tell: (names) => this.#threads.tellContainers(names),
+      publish: (names) => this.#threads.publishContainers(names),
     });
     this.#redirect = new HostRedirect(
       options,
@@ -253,24 +253,24 @@ export class Agent {
         },
       },
     );
-    this.#taken = new TakenWatch({
+    this.#portConflicts = new PortConflictWatcher({
       ...this.#deps,
       host: thisHost(),
       setSnapshot: (snapshot) => this.#threads.setSnapshot(snapshot),
-      redirect: (snapshot) => this.#redirect.follow(snapshot),
+      redirect: (snapshot) => this.#redirect.update(snapshot),
     });
     this.#containers = new ContainerWatch({
       ...this.#deps,
-      follow: (events) => followContainers(options.containersSocket, events),
+      subscribe: (events) => watchContainers(options.containersSocket, events),
       cgroups,
-      tell: (names) => {
-        this.#taskNetworks.hear(names);
+      publish: (names) => {
+        this.#taskNetworks.onContainers(names);
         this.#redirect.hostChanged();
       },
     });
-    this.#probes = new ProbesWhenDeclared(options.execProbes, {
+    this.#probes = new LazyProbes(options.execProbes, {
       ...{ ...this.#deps, hostAddresses },
-      tell: async (request) =>
+      report: async (request) =>
         (await this.#control?.client.post("/v1/readiness", request)) ??
         err({ is: "unreachable", reason: "this agent has just started" }),
     });
@@ -280,7 +280,7 @@ export class Agent {
       build: () => this.#builds.running ?? AGENT_VERSION,
       isManaged: notifySocket !== undefined,
     });
-    this.#life = this.#makeLife();
+    this.#systemd = this.#makeSystemdStatus();
     this.#upgrade = this.#makeUpgrade();
     this.#builds = this.#makeBuildSwitch();
     this.#metrics = new MetricsExport(options, {
@@ -298,20 +298,20 @@ export class Agent {
       send: (collector, [item, points]) =>
         this.#threads.exportMetric({ type: "metric", collector, item, points }),
     });
-    this.#windows = new Windows(options, {
+    this.#adminListeners = new AdminListeners(options, {
       metrics: this.#metrics,
       source: this.#source(),
       builds: this.#builds,
-      desk: this.#desk,
+      explainHandler: this.#explainHandler,
       ...this.#deps,
     });
   }
 
-  #makeLife(): ServiceLife {
-    return new ServiceLife(
+  #makeSystemdStatus(): SystemdStatus {
+    return new SystemdStatus(
       { watchdogMs: this.#notifier && this.#manager.watchdogMs },
       {
-        tell: (assignments) => void this.#notifier?.tell(assignments),
+        notify: (assignments) => void this.#notifier?.notify(assignments),
         timers: this.#timers,
         threads: this.#threads,
       },
@@ -320,41 +320,41 @@ export class Agent {
 
   #makeBuildSwitch(): BuildSwitch {
     return new BuildSwitch(
-      { trialMs: this.#predecessor?.trialMs },
+      { canaryMs: this.#predecessor?.canaryMs },
       {
         ...this.#deps,
         builds: findBuilds(this.#options, process.execPath),
         start: (target) => this.#upgrade.run(target),
         signal: signalProcess,
-        trouble: () => troubleOf(this.#status()),
+        healthProblem: () => healthProblemOf(this.#status()),
       },
     );
   }
 
   #makeUpgrade(): Upgrade {
-    const { words, upgradeDrainMs } = this.#options;
+    const { args, upgradeDrainMs } = this.#options;
     return new Upgrade(
-      { words, drainLimitMs: upgradeDrainMs },
+      { args, drainLimitMs: upgradeDrainMs },
       {
         start: (...how) => this.#startSuccessor(...how),
-        sockets: async () => [...this.#windows.sockets, ...(await this.#threads.sockets())],
+        sockets: async () => [...this.#adminListeners.sockets, ...(await this.#threads.sockets())],
         pause: () => this.#pause(),
         resume: () => this.#resume(),
         release: (pid) => {
           this.#pool.handOver();
           this.#generations.older.detach("replaced");
           this.#generations.own.begin();
-          this.#life.end();
-          this.#notifier?.tell([`MAINPID=${pid}`]);
+          this.#systemd.end();
+          this.#notifier?.notify([`MAINPID=${pid}`]);
           this.#redirect.handOver();
-          this.#windows.giveAway();
+          this.#adminListeners.handOver();
         },
         drain: (limitMs) => this.#moves.handOver(() => this.#threads.handOver(limitMs)),
         shrink: () => {
           this.#threads.shrink();
           this.#containers.stop();
           this.#taskNetworks.stop();
-          this.#tidy.soon();
+          this.#memoryTrimmer.soon();
           offerToOomKiller();
         },
         wait: (ms) => new Promise((resolve) => this.#timers.after(ms, resolve)),
@@ -364,8 +364,8 @@ export class Agent {
   }
 
   async #startSuccessor(
-    words: readonly string[],
-    sockets: readonly KeptDescriptor[],
+    args: readonly string[],
+    sockets: readonly NamedDescriptor[],
     withinMs: number,
     target?: Parameters<typeof startSuccessor>[3],
   ): ReturnType<typeof startSuccessor> {
@@ -373,21 +373,21 @@ export class Agent {
     const options = {
       withinMs,
       seed: this.#setup.seed,
-      env: managerWords(this.#manager), // taken out of the environment: they are the successor's too
+      env: managerEnv(this.#manager), // taken out of the environment: they are the successor's too
       onTakesRelays: () => {
         takesRelays = true;
       },
     };
     const handed = [...sockets, ...this.#moves.openMailbox()];
-    const outcome = await startSuccessor(words, handed, options, target);
+    const outcome = await startSuccessor(args, handed, options, target);
     this.#moves.settleMailbox(outcome.ok && takesRelays);
     return outcome;
   }
 
   /** Listeners of a process before this one: kept by the manager, or passed on by a predecessor that still accepts on them. */
-  get #kept(): readonly KeptDescriptor[] {
+  get #inherited(): readonly NamedDescriptor[] {
     const handed = this.#predecessor?.sockets ?? [];
-    return [...this.#manager.kept, ...handed.filter((one) => !isWindow(one))];
+    return [...this.#manager.stored, ...handed.filter((one) => !isAdminListener(one))];
   }
 
   /** Resolves when a successor took over and the last connection of this process has ended. */
@@ -400,36 +400,36 @@ export class Agent {
   }
 
   /** Resolves in an old process when the serving agent stops. */
-  get toldToStop(): Promise<void> {
+  get stopRequested(): Promise<void> {
     return this.#generations.own.stopped;
   }
 
   /** Throws, in words for the operator, when it cannot. */
   async start(): Promise<void> {
-    await Promise.race([this.#start(), this.unable]);
-    this.#life.ready();
+    await Promise.race([this.#start(), this.fatalError]);
+    this.#systemd.ready();
   }
 
   /** Rejects when the agent cannot go on, in words for the operator: a port is taken, its threads die again and again. */
-  get unable(): Promise<never> {
-    return this.#unable.promise;
+  get fatalError(): Promise<never> {
+    return this.#fatalError.promise;
   }
 
   async #start(): Promise<void> {
     const { stateDir, workers, demo } = this.#options;
     // A predecessor answers until we serve.
     const isSuccessor = this.#predecessor !== undefined;
-    if (!isSuccessor) this.#windows.open();
-    if (this.#predecessor === undefined) this.#lead();
-    const most = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
-    this.#startThreads(most, workers === 0 && most > 1);
-    void this.#pool.list.recall(); // so that the hello can name it
+    if (!isSuccessor) this.#adminListeners.open();
+    if (this.#predecessor === undefined) this.#becomeServingAgent();
+    const threadsMax = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
+    this.#startThreads(threadsMax, workers === 0 && threadsMax > 1);
+    void this.#pool.list.load(); // so that the hello can name it
     this.#control = await startControl(
       { stateDir, agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
         ...this.#deps,
         hostAddresses: demo === undefined ? hostAddresses : () => [demo.address],
-        taken: () => this.#taken.taken,
+        portConflicts: () => this.#portConflicts.portConflicts,
         redirect: this.#redirect,
         clearSlots: (slots) => {
           for (const slot of slots) this.#slots.write(slot, 0);
@@ -437,7 +437,7 @@ export class Agent {
         series: () => [...this.#threads.growingSeries, ...this.#generations.older.series],
         slots: this.#slots,
         pool: this.#pool.list,
-        explain: (id) => this.#desk.explain(id),
+        explain: (id) => this.#explainHandler.explain(id),
         watch: (watch) => this.#watch(watch),
         upgrade: (order) => this.#builds.order(order),
         ownReport: async () => {
@@ -448,31 +448,33 @@ export class Agent {
         onSnapshot: (snapshot) => this.#serve(snapshot),
       },
     );
-    if (this.#predecessor === undefined) await this.#windows.answer();
+    if (this.#predecessor === undefined) await this.#adminListeners.serve();
     void this.#pool.join(this.#control.host.host, isSuccessor);
-    this.#tidy.soon();
+    this.#memoryTrimmer.soon();
     this.#log.info("agent started", {
       host: this.#control.host.host,
       version: AGENT_VERSION,
-      workers: most,
+      workers: threadsMax,
     });
   }
 
-  #startThreads(most: number, grows: boolean): void {
-    const all = this.#kept.filter((one) => !holdsRelays(one));
-    const kept = all.filter(({ name }) => isWithin(threadOf(name), most));
-    const configOf = (index: number, taken: readonly KeptDescriptor[] = []) =>
-      this.#setup.configOf(index, { ...this.#threadFacts, kept: taken }, grows);
-    const configs = Array.from({ length: grows ? 1 : most }, (_, index) => configOf(index, kept));
+  #startThreads(threadsMax: number, autoscales: boolean): void {
+    const all = this.#inherited.filter((one) => !holdsRelays(one));
+    const kept = all.filter(({ name }) => isWithin(threadOf(name), threadsMax));
+    const configOf = (index: number, inherited: readonly NamedDescriptor[] = []) =>
+      this.#setup.configOf(index, { ...this.#threadFacts, kept: inherited }, autoscales);
+    const configs = Array.from({ length: autoscales ? 1 : threadsMax }, (_, index) =>
+      configOf(index, kept),
+    );
     const { quietMs } = this.#options;
-    this.#threads.start(configs, grows ? { most, quietMs, configOf } : undefined);
+    this.#threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
     // A process before this one had more threads, or is none of ours.
     endListeners(all.filter((one) => !kept.includes(one)));
   }
 
   /** Gossip goes on until the successor serves. A gateway between networks would reset the connections of a silent host. */
   async #pause(): Promise<void> {
-    this.#taken.stop();
+    this.#portConflicts.stop();
     this.#probes.stop();
     this.#metrics.stop();
     this.#redirect.pause();
@@ -486,11 +488,11 @@ export class Agent {
     this.#redirect.resume();
     this.#threads.resume();
     this.#metrics.resume();
-    void this.#taken.follow();
+    void this.#portConflicts.apply();
     this.#control?.resume();
     if (this.#control === undefined) return;
-    const { snapshot } = this.#control.plane;
-    if (snapshot !== undefined) this.#probes.follow(snapshot);
+    const { snapshot } = this.#control.applier;
+    if (snapshot !== undefined) this.#probes.update(snapshot);
   }
 
   get #threadFacts(): Omit<ThreadFacts, "kept"> {
@@ -505,13 +507,13 @@ export class Agent {
   #closeLeftBehind(left: LeftBehind, sets: readonly number[]): void {
     // After an upgrade these listeners are the successor's.
     for (const set of this.#upgrade.isDone ? [] : sets)
-      this.#notifier?.tell(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
+      this.#notifier?.notify(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
     closeLeftBehind(left);
   }
 
   #useKeys(keys: ThreadKeys): void {
-    this.#held = new Set(keys.identities.map((key) => key.identity));
-    this.#tidy.soon();
+    this.#keyedIdentities = new Set(keys.identities.map((key) => key.identity));
+    this.#memoryTrimmer.soon();
     if (keys.identities.length > 0) this.#threads.setKeys(keys);
     this.#metrics.useKeys(keys);
     this.#generations.older.publish();
@@ -521,20 +523,20 @@ export class Agent {
   /** Keys, then threads, then rules: no rule points to a listener that is not open, no listener to a key that is not there. */
   async #serve(snapshot: Snapshot): Promise<void> {
     const { epoch, version, workloads } = snapshot;
-    if (this.#hasHeardServer) this.#tidy.afterVersion();
-    else if (snapshot.parts === undefined) this.#tidy.soon();
-    else this.#tidy.twice();
+    if (this.#hasServerVersion) this.#memoryTrimmer.afterVersion();
+    else if (snapshot.parts === undefined) this.#memoryTrimmer.soon();
+    else this.#memoryTrimmer.twice();
     this.#generations.older.publish();
-    if (this.#upgrade.isDone) return this.#tellThreads(snapshot);
+    if (this.#upgrade.isDone) return this.#publishSnapshot(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
-      workloads.every((one) => this.#held.has(one.identity)),
+      workloads.every((one) => this.#keyedIdentities.has(one.identity)),
     );
-    await this.#threadCount.keep(snapshot.dataThreads);
-    this.#containers.follow(snapshot);
-    this.#taskNetworks.follow(snapshot);
+    await this.#threadCount.write(snapshot.dataThreads);
+    this.#containers.update(snapshot);
+    this.#taskNetworks.update(snapshot);
     if (this.#serving === undefined && this.#redirect.isAbsent)
       this.#slots.write(FIRST_RULES_SLOT, 1);
-    this.#tellThreads(snapshot);
+    this.#publishSnapshot(snapshot);
     await this.#waiters.until(
       THREADS_WAIT_MS,
       () => this.#serving?.epoch === epoch && this.#serving.version === version,
@@ -547,36 +549,36 @@ export class Agent {
       unpackedServices: services.length,
       unpackedEndpoints: endpoints.length,
     });
-    this.#hasHeardServer = this.#control !== undefined;
-    await this.#taken.follow();
+    this.#hasServerVersion = this.#control !== undefined;
+    await this.#portConflicts.apply();
     this.#slots.write(FIRST_RULES_SLOT, 0);
     // After the rules: a ready app draws calls, and the agent cannot reach the app without them.
-    if (!this.#upgrade.isDone) this.#probes.follow(snapshot);
+    if (!this.#upgrade.isDone) this.#probes.update(snapshot);
     const { summary } = this.#redirect;
-    this.#life.status(`version ${epoch}.${version}, ${workloads.length} workloads; ${summary}`);
+    this.#systemd.status(`version ${epoch}.${version}, ${workloads.length} workloads; ${summary}`);
     if (this.#isReady && this.#predecessor !== undefined) await this.#succeed(this.#predecessor);
   }
 
   /** An old process does only this much with a version. */
-  #tellThreads(snapshot: Snapshot): void {
+  #publishSnapshot(snapshot: Snapshot): void {
     this.#pool.useSnapshot(snapshot);
-    this.#names.follow(snapshot);
-    void this.#metrics.follow(snapshot);
-    this.#issuerKeys.follow(snapshot);
-    this.#threads.setSnapshot(this.#taken.begin(snapshot));
+    this.#names.update(snapshot);
+    void this.#metrics.update(snapshot);
+    this.#issuerKeys.update(snapshot);
+    this.#threads.setSnapshot(this.#portConflicts.setVersion(snapshot));
   }
 
   /** Everything is in place: from here on this process is the host's agent. */
   async #succeed(predecessor: Predecessor): Promise<void> {
-    this.#windows.open(predecessor.sockets);
-    await Promise.all([this.#windows.answer(), this.#pool.load()]);
+    this.#adminListeners.open(predecessor.sockets);
+    await Promise.all([this.#adminListeners.serve(), this.#pool.load()]);
     this.#predecessor = undefined;
-    predecessor.tellServing(this.#moves.hasInbox);
+    predecessor.notifyServing(this.#moves.hasInbox);
     this.#moves.succeed();
-    this.#lead();
+    this.#becomeServingAgent();
   }
 
-  #lead(): void {
+  #becomeServingAgent(): void {
     this.#builds.begin();
     this.#generations.older.attach();
   }
@@ -585,21 +587,21 @@ export class Agent {
     return this.#serving !== undefined && this.#threads.allServe && this.#redirect.isReady;
   }
 
-  async #watch(watch: unknown): ReturnType<WatchDesk["read"]> {
-    const { WatchDesk } = await import("./control/admin/tap.ts");
-    this.#watches ??= new WatchDesk({
+  async #watch(watch: unknown): ReturnType<TapHandler["read"]> {
+    const { TapHandler } = await import("./control/admin/tap.ts");
+    this.#taps ??= new TapHandler({
       ...this.#deps,
       threads: () => this.#threads.all.filter((one) => !one.isDrained).map(({ handle }) => handle),
       unseenConnections: () =>
         this.#generations.older.status.reduce((sum, one) => sum + one.connections, 0),
     });
-    return this.#watches.read(watch);
+    return this.#taps.read(watch);
   }
 
   /** For operators' questions. */
   #wholeSnapshot(): Snapshot | undefined {
-    const snapshot = this.#control?.plane.snapshot;
-    if (snapshot?.parts !== undefined) this.#tidy.soon();
+    const snapshot = this.#control?.applier.snapshot;
+    if (snapshot?.parts !== undefined) this.#memoryTrimmer.soon();
     return snapshot && wholeSnapshot(snapshot);
   }
 
@@ -608,13 +610,13 @@ export class Agent {
       status: () => this.#status(),
       snapshot: () => {
         const compiled = this.#wholeSnapshot();
-        return compiled && this.#taken.seen(compiled);
+        return compiled && this.#portConflicts.withConflicts(compiled);
       },
       certificates: () =>
-        (this.#control?.identities.identities ?? []).map((held) => ({
-          identity: held.identity,
-          issuedAtMs: held.issuedAtMs,
-          notAfterMs: held.notAfterMs,
+        (this.#control?.identities.identities ?? []).map((issued) => ({
+          identity: issued.identity,
+          issuedAtMs: issued.issuedAtMs,
+          notAfterMs: issued.notAfterMs,
         })),
       members: () => ({
         observer: this.#control?.host.host ?? "",
@@ -626,7 +628,7 @@ export class Agent {
       setAccessLog: (mode) => this.#threads.setAccessLog(mode),
       setLogLevel: (level, forMs) => this.#logs.setLevel(level, forMs),
       fault: (thread, kind) => {
-        if (!this.#options.takesFaults) return "not_allowed";
+        if (!this.#options.allowsTestFaults) return "not_allowed";
         return this.#threads.fault(thread, kind) ? "done" : "no_such_thread";
       },
       renew: () => this.#control?.identities.renewAll() ?? 0,
@@ -645,14 +647,14 @@ export class Agent {
       epoch: this.#serving?.epoch,
       version: this.#serving?.version,
       snapshotFrom:
-        this.#serving === undefined ? undefined : this.#hasHeardServer ? "server" : "disk",
+        this.#serving === undefined ? undefined : this.#hasServerVersion ? "server" : "disk",
       server: {
         url: session?.server ?? this.#control?.host.servers[0] ?? "",
         isConnected: session?.state === "open",
         lastError: session?.lastError,
       },
       workers: this.#threads.count,
-      workersMax: this.#threads.most,
+      workersMax: this.#threads.threadsMax,
       threadsReplaced: this.#threads.restarts,
       openConnections: this.#slots.read(0),
       oldProcesses: this.#generations.older.status,
@@ -665,15 +667,15 @@ export class Agent {
         bridged: this.#taskNetworks.bridged,
       },
       problems: session?.lastNack ?? [],
-      closed: this.#control?.plane.snapshot?.closed,
-      troubles: [
-        this.#pool.trouble,
-        this.#control?.session.trouble,
-        this.#containers.trouble,
-        this.#issuerKeys.trouble,
-        ...this.#metrics.troubles,
-        ...this.#probes.troubles,
-        ...this.#logs.troubles,
+      failClosed: this.#control?.applier.snapshot?.failClosed,
+      warnings: [
+        this.#pool.warning,
+        this.#control?.session.warning,
+        this.#containers.warning,
+        this.#issuerKeys.warning,
+        ...this.#metrics.warnings,
+        ...this.#probes.warnings,
+        ...this.#logs.warnings,
       ].filter((one) => !!one),
     };
   }
@@ -682,8 +684,8 @@ export class Agent {
   async stop(): Promise<void> {
     this.#generations.older.detach("stop");
     const store = await this.#storeForRestart();
-    this.#tidy.stop();
-    this.#taken.stop();
+    this.#memoryTrimmer.stop();
+    this.#portConflicts.stop();
     this.#probes.stop();
     this.#containers.stop();
     this.#taskNetworks.stop();
@@ -695,7 +697,7 @@ export class Agent {
       : this.#redirect.stop(areKept);
     this.#pool.leave();
     const drainsMax = this.#options.drainTimeoutMs + (store ? MOVE_LIMIT_MS : 0) + DRAIN_GRACE_MS;
-    this.#life.stopping(drainsMax + STOP_GRACE_MS);
+    this.#systemd.stopping(drainsMax + STOP_GRACE_MS);
     const stalled = new Promise<void>((resolve) => this.#timers.after(drainsMax, resolve));
     const drain = () => {
       const drained = this.#threads.drain(store && { sparesMovable: true });
@@ -703,8 +705,8 @@ export class Agent {
     };
     const ended = store === undefined ? drain() : this.#moves.store(drain, store);
     await Promise.all([ended, this.#control?.stop()]);
-    this.#life.end();
-    this.#windows.close();
+    this.#systemd.end();
+    this.#adminListeners.close();
     await this.#generations.own.close();
     await this.#threads.stop();
     await Promise.all([this.#pool.stop(), this.#logs.flush()]);

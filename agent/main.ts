@@ -7,11 +7,11 @@ import { openServiceManager } from "./os/process/sd-notify.ts";
 export async function runAgent(options: AgentOptions): Promise<void> {
   refuseRoot(options);
   const agent = await startAgent(options, openServiceManager(process.env, process.pid));
-  const told = new Promise<void>((resolve) => {
+  const signalled = new Promise<void>((resolve) => {
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.once(signal, () => resolve());
   });
   const replaced = agent.replaced.then(() => "replaced");
-  const ended = await Promise.race([told, agent.toldToStop, agent.unable, replaced]);
+  const ended = await Promise.race([signalled, agent.stopRequested, agent.fatalError, replaced]);
   if (ended !== "replaced") await agent.stop();
   process.exit(0);
 }

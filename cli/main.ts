@@ -4,7 +4,7 @@
 import { processTerminal } from "./base/terminal.ts";
 import type { AgentOptions } from "./options/agent-options.ts";
 import type { ApplyOptions, Programs, RedirectVerb } from "./options/programs.ts";
-import { TAKEN_OUT, withoutToken } from "./shown-token.ts";
+import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {
   agent: async (options) => (await import("../agent/main.ts")).runAgent(options),
@@ -16,9 +16,9 @@ const PROGRAMS: Programs = {
     return joinHost(token, stateDir, { wallMs: () => Date.now(), log: await stderrLog() }, choice);
   },
   redirect,
-  containers: async (tell) =>
-    (await import("../agent/os/host/container-runtimes.ts")).tellContainers(tell),
-  tryRedirect: tryIt,
+  containers: async (report) =>
+    (await import("../agent/os/host/container-runtimes.ts")).reportContainers(report),
+  tryRedirect: dryRunRedirect,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([
       import("../agent/redirect/dry-run.ts"),
@@ -38,12 +38,13 @@ const PROGRAMS: Programs = {
   },
 };
 
-async function tryIt({ redirect: backend, mode, dns }: AgentOptions) {
-  const [{ tryRedirect }, { openEmptyNetwork }, { kernelHasIpv6 }] = await Promise.all([
-    import("../agent/redirect/dry-run.ts"),
-    import("../agent/redirect/empty-network.ts"),
-    import("../agent/os/host/host-facts.ts"),
-  ]);
+async function dryRunRedirect({ redirect: backend, mode, dns }: AgentOptions) {
+  const [{ dryRunRedirect: tryRedirect }, { openEmptyNetwork }, { kernelHasIpv6 }] =
+    await Promise.all([
+      import("../agent/redirect/dry-run.ts"),
+      import("../agent/redirect/empty-network.ts"),
+      import("../agent/os/host/host-facts.ts"),
+    ]);
   const chosen = backend === "none" ? "auto" : backend;
   return tryRedirect({ backend: chosen, mode, dns, hasIpv6: kernelHasIpv6() }, openEmptyNetwork);
 }
@@ -97,7 +98,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
     },
     {
       ...how,
-      say: (line) => void process.stderr.write(`${line}\n`),
+      print: (line) => void process.stderr.write(`${line}\n`),
       runner: hostRunner(),
       owners: users.ownersOfHost(hostRunner(), new ContainerCgroups(stateDir)),
       loadSnapshot: () => readStoredSnapshot(stored, { log }),
@@ -105,21 +106,21 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
   ).run(verb);
 }
 
-const words = process.argv.slice(2);
-const hidden = withoutToken(words);
+const args = process.argv.slice(2);
+const hidden = withoutToken(args);
 if (hidden !== undefined) {
   // Before all else: while the token is among the arguments, every user of the host can read it.
   const { restartWith } = await import("../agent/os/process/restart.ts");
-  restartWith(hidden.words, { name: TAKEN_OUT, text: hidden.token });
+  restartWith(hidden.args, { name: TOKEN_MEMFD_NAME, text: hidden.token });
 }
-const [first, ...rest] = words;
-const isAnswered = ["--help", "-h", "--check-config"].some((word) => rest.includes(word));
-if (first === "agent" && !isAnswered) await startAgent(rest);
+const [first, ...rest] = args;
+const isInfoOnly = ["--help", "-h", "--check-config"].some((arg) => rest.includes(arg));
+if (first === "agent" && !isInfoOnly) await startAgent(rest);
 else {
-  if (first === "server" && !isAnswered)
+  if (first === "server" && !isInfoOnly)
     (await import("../agent/os/process/runtime-options.ts")).useServerRuntimeOptions();
   const { runCli } = await import("./run.ts");
-  await end(await runCli(words, processTerminal(), PROGRAMS));
+  await end(await runCli(args, processTerminal(), PROGRAMS));
 }
 
 /** Past commander and all packages of the CLI: from exec to the first request counts in milliseconds. */
@@ -133,8 +134,8 @@ async function startAgent(options: readonly string[]): Promise<void> {
     await PROGRAMS.agent(parseAgentOptions(options));
     await end(0);
   } catch (error) {
-    const { tellFailure } = await import("./run.ts");
-    await end(await tellFailure(error, processTerminal()));
+    const { reportFailure } = await import("./run.ts");
+    await end(await reportFailure(error, processTerminal()));
   }
 }
 

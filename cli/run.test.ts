@@ -82,7 +82,7 @@ test("help shows defaults as people write them, and only options that mean somet
 });
 
 test("what is asked wrongly ends in 2 and says what would be right", async () => {
-  const wrong: [words: string[], says: string][] = [
+  const wrong: [words: string[], message: string][] = [
     [["aply"], "Did you mean apply?"],
     [["apply", "--dryrun", "-f", "x"], "--dry-run"],
     [["get"], "missing required argument"],
@@ -105,12 +105,12 @@ test("what is asked wrongly ends in 2 and says what would be right", async () =>
     [["redirect", "plan", "--redirect", "none"], "nothing to do"],
     [["server", "--outbound-policy", "closed"], "allow_any"],
   ];
-  for (const [words, says] of wrong) {
+  for (const [words, message] of wrong) {
     const { exitCode, err } = await meshctl(words, { env });
     expect({ words, exitCode, err }).toEqual({
       words,
       exitCode: 2,
-      err: expect.stringContaining(says),
+      err: expect.stringContaining(message),
     });
   }
 });
@@ -253,15 +253,15 @@ test("join looks at the host afterwards; what it finds, or that it could not, un
   const fails = { is: "fails", reason: "no nft here" } as const;
   const tryRedirect = () => Promise.resolve(fails);
   const words = ["join", "-", "--state-dir", `${directory}/joined`];
-  const told = await meshctl(words, { programs: { join, refuseHost, tryRedirect } });
-  expect(told).toMatchObject({ exitCode: 0, out: "db-1 has joined mesh.local" });
-  expect(told.err).toMatch(/^this host was checked: \d+ ok, \d+ warnings?, \d+ errors?\n/);
-  expect(told.err).toContain("ERROR   resolv.conf names 127.0.0.53");
-  expect(told.err).toEndWith(`next: meshctl agent --state-dir ${directory}/joined`);
+  const checked = await meshctl(words, { programs: { join, refuseHost, tryRedirect } });
+  expect(checked).toMatchObject({ exitCode: 0, out: "db-1 has joined mesh.local" });
+  expect(checked.err).toMatch(/^this host was checked: \d+ ok, \d+ warnings?, \d+ errors?\n/);
+  expect(checked.err).toContain("ERROR   resolv.conf names 127.0.0.53");
+  expect(checked.err).toEndWith(`next: meshctl agent --state-dir ${directory}/joined`);
   const broken = () => Promise.reject(new Error("no such library"));
-  const untold = await meshctl(words, { programs: { join, refuseHost: broken, tryRedirect } });
-  expect(untold.exitCode).toBe(0);
-  expect(untold.err).toContain("ERROR   no such library");
+  const unchecked = await meshctl(words, { programs: { join, refuseHost: broken, tryRedirect } });
+  expect(unchecked.exitCode).toBe(0);
+  expect(unchecked.err).toContain("ERROR   no such library");
 });
 
 test("redirect status ends in 1 when the host differs from the plan", async () => {

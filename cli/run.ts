@@ -5,7 +5,7 @@ import { Command, CommanderError } from "commander";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
 import { COMMIT, VERSION } from "./base/version.ts";
-import type { AddCommand, Surroundings } from "./client/command-context.ts";
+import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addExpel } from "./commands/admin/expel.ts";
 import { addGrant } from "./commands/admin/grant.ts";
 import { addHost } from "./commands/admin/host.ts";
@@ -96,12 +96,12 @@ const COMMANDS: readonly AddCommand[] = [
 
 /** Words as typed after `meshctl`; resolves to the exit code. */
 export async function runCli(
-  words: readonly string[],
+  args: readonly string[],
   terminal: Terminal,
   programs: Programs,
 ): Promise<number> {
   let exitCode = 0;
-  const around: Surroundings = {
+  const cli: CommandContext = {
     terminal,
     programs,
     setExitCode: (code) => {
@@ -109,15 +109,15 @@ export async function runCli(
     },
   };
   try {
-    await programOf(around).parseAsync([...words], { from: "user" });
+    await programOf(cli).parseAsync([...args], { from: "user" });
     return exitCode;
   } catch (error) {
-    return tellFailure(error, terminal);
+    return reportFailure(error, terminal);
   }
 }
 
-function programOf(around: Surroundings): Command {
-  const { terminal } = around;
+function programOf(cli: CommandContext): Command {
+  const { terminal } = cli;
   const program = new Command("meshctl")
     .description("Ironmesh: a service mesh for VMs and bare metal, in Istio's resource language.")
     .version(`meshctl ${VERSION} (${COMMIT})`, "-V, --version")
@@ -128,7 +128,7 @@ function programOf(around: Surroundings): Command {
       "after",
       "\nExamples:\n  meshctl demo\n  meshctl apply -f canary.yaml --wait\n  meshctl status\n  meshctl config routes",
     );
-  for (const add of COMMANDS) add(program, around);
+  for (const add of COMMANDS) add(program, cli);
   for (const command of treeOf(program)) {
     command.exitOverride().configureOutput({
       writeOut: (text) => terminal.out(text.trimEnd()),
@@ -143,7 +143,7 @@ function programOf(around: Surroundings): Command {
 const treeOf = (command: Command): Command[] => [command, ...command.commands.flatMap(treeOf)];
 
 /** The one catch of a command. */
-export async function tellFailure(error: unknown, terminal: Terminal): Promise<number> {
+export async function reportFailure(error: unknown, terminal: Terminal): Promise<number> {
   // commander has said what is wrong; its own code is 1, ours for wrong usage 2.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : EXIT_USAGE;
   const { red } = await colours(terminal.isColour);

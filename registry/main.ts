@@ -5,13 +5,13 @@ import { isTrustDomain } from "../agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
-import { ServiceLife } from "../agent/control/admin/systemd-status.ts";
+import { SystemdStatus } from "../agent/control/admin/systemd-status.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
 import { isHost, splitAdvertised } from "./http/server-names.ts";
 import { type RegistryConfig, startRegistry } from "./registry.ts";
-import type { Moved } from "./store/migrate.ts";
+import type { MigrationSummary } from "./store/migrate.ts";
 
 export interface ServerOptions {
   readonly stateDir: string;
@@ -68,15 +68,15 @@ export async function runServer(options: ServerOptions): Promise<number> {
     ].join("\n"),
   );
   log.info("server started", { url: registry.url, port: registry.port });
-  const life = serviceLife();
-  life.status(registry.url);
-  life.ready();
+  const systemd = openSystemdStatus();
+  systemd.status(registry.url);
+  systemd.ready();
   await stopped;
   log.info("server stopping");
-  life.stopping(STOP_MAX_MS);
+  systemd.stopping(STOP_MAX_MS);
   collections.cancel();
   await registry.close();
-  life.end();
+  systemd.end();
   return 0;
 }
 
@@ -115,11 +115,15 @@ export const readSources = async (file: string) =>
   (await import("./sources/sources-file.ts")).readSourcesFile(file);
 
 /** Moves the mesh of the embedded store to Consul; no server may run meanwhile. Resolves to what was moved. */
-export async function migrateServer(options: ServerOptions): Promise<Moved> {
-  const [{ moveToConsul, refuseNothing }, { Issuer }, { AuthorityFiles }] = await Promise.all([
+export async function migrateServer(options: ServerOptions): Promise<MigrationSummary> {
+  const [
+    { migrateToConsul: moveToConsul, requireEmbeddedStore: refuseNothing },
+    { Issuer },
+    { CaFiles: AuthorityFiles },
+  ] = await Promise.all([
     import("./store/migrate.ts"),
     import("./ca/issuer.ts"),
-    import("./ca/authority-files.ts"),
+    import("./ca/ca-files.ts"),
   ]);
   const { stateDir, trustDomain = TRUST_DOMAIN_DEFAULT } = options;
   refuseNothing(stateDir);
@@ -142,15 +146,15 @@ const consulOf = (options: ServerOptions) => ({
 });
 
 /** A server has one thread, which lives if it gets to say so. */
-function serviceLife(): ServiceLife {
+function openSystemdStatus(): SystemdStatus {
   const { notifySocket, watchdogMs } = openServiceManager(process.env, process.pid);
   const notifier = notifySocket === undefined ? undefined : new Notifier(notifySocket);
-  return new ServiceLife(
+  return new SystemdStatus(
     { watchdogMs: notifier && watchdogMs },
     {
-      tell: (assignments) => void notifier?.tell(assignments),
+      notify: (assignments) => void notifier?.notify(assignments),
       timers: systemTimers(),
-      threads: { ask() {}, areAnswering: true },
+      threads: { ping() {}, areResponsive: true },
     },
   );
 }

@@ -9,7 +9,7 @@ import { hostIdentity, serverIdentity } from "../agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "../agent/api/session/join-token.ts";
 import {
   type CertificateResponse,
-  COPY_CLOSE_CODE,
+  CLONE_CLOSE_CODE,
   type JoinResponse,
   type SelfResponse,
 } from "../agent/api/session/session.ts";
@@ -19,7 +19,11 @@ import { isSignedBy } from "../agent/pki/signature.ts";
 import { verifyChain } from "../agent/pki/verify-chain.ts";
 import { createCsr } from "../agent/pki/x509.ts";
 import { VirtualClock } from "../test/support/base/virtual-clock.ts";
-import { ask, type Credentials, TestAgent } from "../test/support/server/config-server-client.ts";
+import {
+  apiRequest,
+  type Credentials,
+  TestAgent,
+} from "../test/support/server/config-server-client.ts";
 import { CSRS_PER_REQUEST_MAX } from "./http/routes/agents.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 
@@ -50,7 +54,7 @@ afterAll(async () => {
 });
 
 const operate = <T>(method: string, path: string, body?: unknown) =>
-  ask<T>(registry, method, path, body, { operator: operatorToken });
+  apiRequest<T>(registry, method, path, body, { operator: operatorToken });
 
 async function tokenFor(host: string, serviceAccounts: readonly string[]) {
   const made = await operate<{ token: string }>("POST", "/v1/tokens", {
@@ -69,13 +73,13 @@ async function joined(host: string, serviceAccounts: readonly string[]): Promise
   const token = await tokenFor(host, serviceAccounts);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
   const { secret } = token;
-  const answer = await ask<JoinResponse>(registry, "POST", "/v1/join", {
+  const response = await apiRequest<JoinResponse>(registry, "POST", "/v1/join", {
     secret,
     host,
     csr: csrPem,
   });
-  expect(answer.status).toBe(200);
-  return { cert: answer.body.certificates.join(""), key: keyPem };
+  expect(response.status).toBe(200);
+  return { cert: response.body.certificates.join(""), key: keyPem };
 }
 
 const workload = (name: string, host: string) => ({
@@ -101,7 +105,7 @@ test("a host joins, gets its workload's certificate, and follows changes by sign
   const credentials = await joined("vm-1", ["default/reviews"]);
   const identity = "spiffe://mesh.test/ns/default/sa/reviews";
   const csr = await createCsr(identity);
-  const certified = await ask<CertificateResponse>(
+  const certified = await apiRequest<CertificateResponse>(
     registry,
     "POST",
     "/v1/certificates",
@@ -119,7 +123,7 @@ test("a host joins, gets its workload's certificate, and follows changes by sign
   const first = await agent.manifest();
   expect(first.manifest.host).toBe("vm-1");
   const { epoch, version } = first.manifest;
-  agent.say({ type: "ack", epoch, version });
+  agent.send({ type: "ack", epoch, version });
 
   const applied = await operate<{ version: number }>("POST", "/v1/apply", {
     documents: [workload("reviews", "vm-1")],
@@ -143,7 +147,7 @@ test("a host joins, gets its workload's certificate, and follows changes by sign
   expect(await isSignedBy(certificates[0] ?? "", payload, signature)).toBe(true);
   expect(await isSignedBy(certificates[0] ?? "", `${payload} `, signature)).toBe(false);
 
-  agent.say({ type: "nack", epoch, version: second.manifest.version, reasons: ["no slots left"] });
+  agent.send({ type: "nack", epoch, version: second.manifest.version, reasons: ["no slots left"] });
   const refused = await operate<MeshStatus>("GET", "/v1/status");
   expect(refused.body.hosts.find((host) => host.name === "vm-1")).toMatchObject({
     isConnected: true,
@@ -177,12 +181,12 @@ test("each change is pushed to a connected agent as the next version, without be
   await agent.opened();
   agent.hello("vm-fast");
   const { manifest } = await agent.manifest();
-  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   for (let i = 0; i < 10; i++) {
     const applied = operate("POST", "/v1/apply", { documents: [workload(`fast-${i}`, "vm-fast")] });
     const { manifest: next } = await agent.manifest();
     expect(next.version).toBe(manifest.version + i + 1);
-    agent.say({ type: "ack", epoch: next.epoch, version: next.version });
+    agent.send({ type: "ack", epoch: next.epoch, version: next.version });
     await applied;
   }
   agent.socket.close();
@@ -192,13 +196,13 @@ test("a token used twice, another host's token and a wrong identity are refused"
   const token = await tokenFor("vm-2", ["default/details"]);
   const { secret } = token;
   const other = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
-  const wrong = await ask(registry, "POST", "/v1/join", {
+  const wrong = await apiRequest(registry, "POST", "/v1/join", {
     secret,
     host: "vm-2",
     csr: other.csrPem,
   });
   expect([wrong.status, wrong.body.error.code]).toEqual([403, "identity_not_granted"]);
-  const wrongHost = await ask(registry, "POST", "/v1/join", {
+  const wrongHost = await apiRequest(registry, "POST", "/v1/join", {
     secret,
     host: "vm-1",
     csr: other.csrPem,
@@ -206,23 +210,23 @@ test("a token used twice, another host's token and a wrong identity are refused"
   expect(wrongHost.body.error.code).toBe("token_wrong_host");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-2"));
   expect(
-    (await ask(registry, "POST", "/v1/join", { secret, host: "vm-2", csr: csrPem })).status,
+    (await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr: csrPem })).status,
   ).toBe(200);
   // Looked at before anything is signed: a bad token is told even where the rest could not be signed either.
   const unsigned = { secret: "x".repeat(43), host: "vm-2", csr: "no request" };
-  const unknown = await ask(registry, "POST", "/v1/join", unsigned);
+  const unknown = await apiRequest(registry, "POST", "/v1/join", unsigned);
   expect([unknown.status, unknown.body.error.code]).toEqual([403, "token_unknown"]);
   const { csrPem: csr } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-2"));
-  const twice = await ask(registry, "POST", "/v1/join", { secret, host: "vm-2", csr });
+  const twice = await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr });
   expect([twice.status, twice.body.error.code]).toEqual([403, "token_used"]);
   expect(twice.body.error.next).toContain("meshctl token create");
 });
 
 test("a certificate outside the host's grant is refused, and so is one without the host's own certificate", async () => {
   const host = await joined("vm-3", ["default/ratings"]);
-  const asked = async (identity: string, as: { host?: Credentials }) => {
+  const requestCertificates = async (identity: string, as: { host?: Credentials }) => {
     const { csrPem } = await createCsr(identity);
-    return ask(registry, "POST", "/v1/certificates", { csrs: [csrPem] }, as);
+    return apiRequest(registry, "POST", "/v1/certificates", { csrs: [csrPem] }, as);
   };
   for (const identity of [
     "spiffe://mesh.test/ns/default/sa/reviews",
@@ -231,13 +235,13 @@ test("a certificate outside the host's grant is refused, and so is one without t
     hostIdentity(TRUST_DOMAIN, "vm-1"),
     serverIdentity(TRUST_DOMAIN),
   ]) {
-    const refused = await asked(identity, { host });
+    const refused = await requestCertificates(identity, { host });
     expect([refused.status, refused.body.error.code]).toEqual([403, "identity_not_granted"]);
   }
   const granted = "spiffe://mesh.test/ns/default/sa/ratings";
-  expect((await asked(granted, {})).body.error.code).toBe("not_a_host");
+  expect((await requestCertificates(granted, {})).body.error.code).toBe("not_a_host");
   const { csrPem, keyPem } = await createCsr(granted);
-  const issued = await ask<CertificateResponse>(
+  const issued = await apiRequest<CertificateResponse>(
     registry,
     "POST",
     "/v1/certificates",
@@ -245,13 +249,13 @@ test("a certificate outside the host's grant is refused, and so is one without t
     { host },
   );
   const cert = issued.body.issued[0]?.certificates.join("") ?? "";
-  const asWorkload = await asked(granted, { host: { cert, key: keyPem } });
+  const asWorkload = await requestCertificates(granted, { host: { cert, key: keyPem } });
   expect([asWorkload.status, asWorkload.body.error.code]).toEqual([401, "not_a_host"]);
 });
 
 test("a session needs a member host's certificate and speaks for that host only", async () => {
-  const stranger = new TestAgent(registry, { cert: "", key: "" });
-  expect(await stranger.next()).toBeUndefined();
+  const anonymous = new TestAgent(registry, { cert: "", key: "" });
+  expect(await anonymous.next()).toBeUndefined();
   const agent = new TestAgent(registry, await joined("vm-4", []));
   await agent.opened();
   agent.hello("vm-1");
@@ -269,7 +273,7 @@ test("the second machine with a host's certificate is refused while the first an
   await second.opened();
   second.hello("vm-twin");
   expect(await second.next()).toBeUndefined();
-  expect(second.closed?.code).toBe(COPY_CLOSE_CODE);
+  expect(second.closed?.code).toBe(CLONE_CLOSE_CODE);
   expect(first.closed).toBeUndefined();
   first.socket.terminate();
   const third = new TestAgent(registry, credentials);
@@ -281,16 +285,17 @@ test("the second machine with a host's certificate is refused while the first an
 
 test("a host that asks for certificates without end is told when to come back, and others get theirs", async () => {
   const [greedy, other] = [await joined("vm-greedy", []), await joined("vm-modest", [])];
-  const asked = (host: Credentials, csrs: readonly string[]) =>
-    ask(registry, "POST", "/v1/certificates", { csrs }, { host });
+  const requestCertificates = (host: Credentials, csrs: readonly string[]) =>
+    apiRequest(registry, "POST", "/v1/certificates", { csrs }, { host });
   const nonsense = Array.from({ length: CSRS_PER_REQUEST_MAX }, () => "no request");
-  let answer = await asked(greedy, nonsense);
-  for (let i = 0; i < 5 && answer.status === 403; i++) answer = await asked(greedy, nonsense);
-  expect([answer.status, answer.body.error.code]).toEqual([429, "too_many_requests"]);
-  expect(answer.body.error.message).toMatch(/^vm-greedy asked for too many .* again in \d+ s$/);
-  expect(Number(answer.headers["retry-after"])).toBeGreaterThan(0);
+  let response = await requestCertificates(greedy, nonsense);
+  for (let i = 0; i < 5 && response.status === 403; i++)
+    response = await requestCertificates(greedy, nonsense);
+  expect([response.status, response.body.error.code]).toEqual([429, "too_many_requests"]);
+  expect(response.body.error.message).toMatch(/^vm-greedy asked for too many .* again in \d+ s$/);
+  expect(Number(response.headers["retry-after"])).toBeGreaterThan(0);
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-modest"));
-  expect((await asked(other, [csrPem])).status).toBe(200);
+  expect((await requestCertificates(other, [csrPem])).status).toBe(200);
 });
 
 test("an agent that says more than any agent has to is cut off", async () => {
@@ -309,11 +314,11 @@ test("an apply with one wrong document changes nothing and tells every problem",
   const stored = async () => (await operate<{ version: number }>("GET", "/v1/resources")).body;
   const before = await stored();
   const broken = { ...workload("broken", "vm-1"), spec: { hosts: [], surprise: 1 } };
-  const answer = await operate("POST", "/v1/apply", {
+  const response = await operate("POST", "/v1/apply", {
     documents: [workload("fine", "vm-1"), broken],
   });
-  expect([answer.status, answer.body.error.code]).toEqual([400, "invalid_resource"]);
-  const paths = answer.body.error.problems?.map(({ path }) => path) ?? [];
+  expect([response.status, response.body.error.code]).toEqual([400, "invalid_resource"]);
+  const paths = response.body.error.problems?.map(({ path }) => path) ?? [];
   expect(paths).toContain("spec.surprise");
   expect(paths).toContain("spec.hosts");
   expect(await stored()).toEqual(before);
@@ -342,7 +347,7 @@ test("a kind that a connected agent cannot run is refused, naming the host, and 
   await agent.opened();
   agent.hello("vm-old", { runs: SUPPORTED_KINDS.filter((kind) => !kind.endsWith("/Workload")) });
   const { manifest } = await agent.manifest();
-  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   const refused = await operate("POST", "/v1/apply", { documents: [workload("new", "vm-1")] });
   expect([refused.status, refused.body.error.code]).toEqual([409, "agents_cannot_run"]);
   expect(refused.body.error.problems?.[0]?.reason).toContain("vm-old");
@@ -358,7 +363,7 @@ test("a kind that a connected agent cannot run is refused, naming the host, and 
 
 test("operators' requests need an operator's token, and bodies are bounded", async () => {
   for (const operator of [undefined, "", "A".repeat(43)]) {
-    const refused = await ask(
+    const refused = await apiRequest(
       registry,
       "GET",
       "/v1/status",
@@ -367,7 +372,7 @@ test("operators' requests need an operator's token, and bodies are bounded", asy
     );
     expect([refused.status, refused.body.error.code]).toEqual([401, "unauthorized"]);
   }
-  const large = await ask(registry, "POST", "/v1/join", { secret: "x".repeat(1_100_000) });
+  const large = await apiRequest(registry, "POST", "/v1/join", { secret: "x".repeat(1_100_000) });
   expect([large.status, large.body.error.code]).toEqual([413, "body_too_large"]);
   const reserved = await operate("POST", "/v1/tokens", {
     host: "vm-9",
@@ -380,7 +385,7 @@ test("a host that leaves is forgotten at once: session, endpoints and certificat
   const credentials = await joined("leaver", ["default/leaver"]);
   const stays = await joined("stayer", ["default/leaver"]);
   const as = { host: credentials };
-  expect(await ask<SelfResponse>(registry, "GET", "/v1/self", undefined, as)).toMatchObject({
+  expect(await apiRequest<SelfResponse>(registry, "GET", "/v1/self", undefined, as)).toMatchObject({
     status: 200,
     body: { host: "leaver", serviceAccounts: ["default/leaver"] },
   });
@@ -388,7 +393,7 @@ test("a host that leaves is forgotten at once: session, endpoints and certificat
   await agent.opened();
   agent.hello("leaver");
   await agent.manifest();
-  const left = await ask(registry, "DELETE", "/v1/self", undefined, as);
+  const left = await apiRequest(registry, "DELETE", "/v1/self", undefined, as);
   expect([left.status, left.body]).toEqual([200, { host: "leaver" } as never]);
   while (agent.closed === undefined) await agent.next();
   expect(agent.closed.reason).toBe("this host is not a member any more");
@@ -396,19 +401,23 @@ test("a host that leaves is forgotten at once: session, endpoints and certificat
   const names = status.body.hosts.map(({ name }) => name);
   expect([names.includes("leaver"), names.includes("stayer")]).toEqual([false, true]);
   for (const method of ["GET", "DELETE"])
-    expect((await ask(registry, method, "/v1/self", undefined, as)).status).toBe(401);
-  expect((await ask(registry, "DELETE", "/v1/self")).status).toBe(401);
-  expect((await ask(registry, "GET", "/v1/self", undefined, { host: stays })).status).toBe(200);
+    expect((await apiRequest(registry, method, "/v1/self", undefined, as)).status).toBe(401);
+  expect((await apiRequest(registry, "DELETE", "/v1/self")).status).toBe(401);
+  expect((await apiRequest(registry, "GET", "/v1/self", undefined, { host: stays })).status).toBe(
+    200,
+  );
 });
 
 test("an operator expels a host; nobody else does, and a host that is none is told", async () => {
   const credentials = await joined("expelled", []);
   const as = { host: credentials };
-  expect((await ask(registry, "DELETE", "/v1/hosts/expelled", undefined, as)).status).toBe(401);
+  expect((await apiRequest(registry, "DELETE", "/v1/hosts/expelled", undefined, as)).status).toBe(
+    401,
+  );
   expect((await operate("DELETE", "/v1/hosts/expelled")).status).toBe(200);
   const again = await operate("DELETE", "/v1/hosts/expelled");
   expect([again.status, again.body.error.code]).toEqual([404, "not_found"]);
-  expect((await ask(registry, "GET", "/v1/self", undefined, as)).status).toBe(401);
+  expect((await apiRequest(registry, "GET", "/v1/self", undefined, as)).status).toBe(401);
 });
 
 test("what a machine holds of a name it had before is worth nothing to whoever has the name now", async () => {
@@ -424,34 +433,42 @@ test("what a machine holds of a name it had before is worth nothing to whoever h
   const operator = readFileSync(other.operatorTokenFile, "utf8").trim();
   const join1 = async () => {
     const request = { host: "vm-1", serviceAccounts: [], ttlSeconds: 600 };
-    const made = await ask<{ token: string }>(other, "POST", "/v1/tokens", request, { operator });
+    const made = await apiRequest<{ token: string }>(other, "POST", "/v1/tokens", request, {
+      operator,
+    });
     const parsed = parseJoinToken(made.body.token);
     if (!parsed.ok) throw new Error(parsed.error);
     const { csrPem: csr, keyPem: key } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
     const { secret } = parsed.value;
-    const answer = await ask<JoinResponse>(other, "POST", "/v1/join", {
+    const response = await apiRequest<JoinResponse>(other, "POST", "/v1/join", {
       secret,
       host: "vm-1",
       csr,
     });
-    return { cert: answer.body.certificates.join(""), key };
+    return { cert: response.body.certificates.join(""), key };
   };
   const self = async (host: Credentials) =>
-    (await ask(other, "GET", "/v1/self", undefined, { host })).status;
+    (await apiRequest(other, "GET", "/v1/self", undefined, { host })).status;
   const renew = async (host: Credentials) => {
     const { csrPem, keyPem: key } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
     const body = { csrs: [csrPem] };
-    const answer = await ask<CertificateResponse>(other, "POST", "/v1/certificates", body, {
-      host,
-    });
-    return { cert: answer.body.issued[0]?.certificates.join("") ?? "", key };
+    const response = await apiRequest<CertificateResponse>(
+      other,
+      "POST",
+      "/v1/certificates",
+      body,
+      {
+        host,
+      },
+    );
+    return { cert: response.body.issued[0]?.certificates.join("") ?? "", key };
   };
   const first = await join1();
   shiftMs = 0;
   const again = await join1(); // the same member, with a new token
   expect([await self(first), await self(again)]).toEqual([200, 200]);
   const freshest = await renew(again);
-  await ask(other, "DELETE", "/v1/hosts/vm-1", undefined, { operator });
+  await apiRequest(other, "DELETE", "/v1/hosts/vm-1", undefined, { operator });
   shiftMs = 1_000;
   const successor = await join1();
   for (const earlier of [first, again, freshest]) expect(await self(earlier)).toBe(401);

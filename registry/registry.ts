@@ -18,8 +18,8 @@ import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
 import { Logins } from "./auth/logins.ts";
-import { LoginBook } from "./auth/session-store.ts";
-import { AuthorityFiles, writePrivateFile } from "./ca/authority-files.ts";
+import { SessionStore } from "./auth/session-store.ts";
+import { CaFiles, writePrivateFile } from "./ca/ca-files.ts";
 import { gossipKeys } from "./ca/gossip-keys.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
 import { Vault } from "./ca/vault.ts";
@@ -27,36 +27,36 @@ import type { ConsulCatalogLink } from "./catalog/consul.ts";
 import { EmbeddedCatalog } from "./catalog/embedded.ts";
 import { Mesh } from "./changes/mesh.ts";
 import { AbsentHosts } from "./controllers/absent-hosts.ts";
-import { StepKeeper } from "./controllers/adopt-controller.ts";
+import { AdoptController } from "./controllers/adopt-controller.ts";
 import { HostAddresses } from "./controllers/host-addresses.ts";
 import { JoinBatches } from "./controllers/join-batches.ts";
-import { RolloutKeeper } from "./controllers/rollout-controller.ts";
+import { RolloutController } from "./controllers/rollout-controller.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
-import { SecretBook } from "./credentials/kept-secrets.ts";
-import { isLive, Live } from "./dashboard/live.ts";
+import { SecretCodec } from "./credentials/stored-secrets.ts";
+import { isLive, LiveFeed } from "./dashboard/live.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
 import { viewRoutes } from "./dashboard/view-routes.ts";
 import { AgentReports } from "./dashboard/views/agent-reports.ts";
 import { ChangeIndex } from "./dashboard/views/change-index.ts";
-import { hostShareOf, hostsQuestion } from "./dashboard/views/host-share.ts";
-import { Refusals } from "./diagnose/denials.ts";
+import { hostShareOf, hostsQuery } from "./dashboard/views/host-share.ts";
+import { DenialCollector } from "./diagnose/denials.ts";
 import { Recordings } from "./diagnose/recordings.ts";
 import { RETURN_GRACE_DEFAULT_MS } from "./http/expired-renewal.ts";
-import { keepTokenFile, makeLocalDoor } from "./http/first-operator.ts";
+import { createLocalAccess, ensureTokenFile } from "./http/first-operator.ts";
 import { Limits } from "./http/limits.ts";
 import { Listener, type TlsCredentials } from "./http/listener.ts";
 import { Observations } from "./http/observations.ts";
-import { minuteQuestion, shareRoutes, topic } from "./http/peers.ts";
+import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
 import { createApp, READY_PATH, routesOf } from "./http/routes/app.ts";
 import { graphNow } from "./http/routes/graph.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { ServerMeter } from "./metrics/server-meter.ts";
-import { NO_FACTS } from "./model/mesh-index.ts";
+import { EMPTY_MESH_INDEX } from "./model/mesh-index.ts";
 import { OtherServers } from "./peers/other-servers.ts";
 import { ServerPresence } from "./peers/server-presence.ts";
 import type { ManifestSigner } from "./push/batch-signer.ts";
@@ -78,9 +78,9 @@ const DAY_MS = 86_400_000;
 const RENEWAL_RETRY_MS = 60_000;
 
 /** How often it is looked whether the gossip keys turn. */
-const KEYS_LOOK_MS = 60_000;
+const KEYS_CHECK_MS = 60_000;
 /** How often it is looked whether the server has other names. */
-const NAMES_LOOK_MS = 5_000;
+const NAMES_CHECK_MS = 5_000;
 
 export interface RegistryConfig {
   readonly stateDir: string;
@@ -128,7 +128,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const names = new ServerNames(config.advertise, deps.hostAddresses ?? hostAddresses);
   mkdirSync(config.stateDir, { recursive: true, mode: 0o700 });
   chmodSync(config.stateDir, 0o700);
-  const files = new AuthorityFiles(config.stateDir);
+  const files = new CaFiles(config.stateDir);
   const { certificateLifetimeMs } = config;
   const meter = new ServerMeter();
   const issuer = await Issuer.open(config.trustDomain, {
@@ -140,7 +140,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   const store = await openStore(config, deps, issuer);
   try {
     const ownsStore = config.consul === undefined;
-    const operatorTokenFile = await keepTokenFile(config.stateDir, ownsStore, {
+    const operatorTokenFile = await ensureTokenFile(config.stateDir, ownsStore, {
       store,
       clock,
       log,
@@ -163,14 +163,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       {
         clock,
         edges,
-        facts: () => hub.latest?.facts ?? NO_FACTS,
+        facts: () => hub.latest?.facts ?? EMPTY_MESH_INDEX,
         hasOtherServers: () => !others.isAlone,
       },
       readSeries(seriesFile, log),
     );
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
-    let rollouts: RolloutKeeper | undefined;
+    let rollouts: RolloutController | undefined;
     const hub: Hub = new Hub({
       signer,
       meter,
@@ -179,12 +179,12 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
       isSilent: (host) => gossip?.isSilent(host) ?? false,
       openSecret: ({ name, sealed }) => vault.open(name, sealed),
-      heard: (host, report) => {
+      onEdgeReport: (host, report) => {
         series.beforeReport();
-        edges.hear(host, report, hub.latest?.facts ?? NO_FACTS);
-        recordings.hear(report);
+        edges.onReport(host, report, hub.latest?.facts ?? EMPTY_MESH_INDEX);
+        recordings.onReport(report);
       },
-      heardRollouts: (host, report) => rollouts?.hear(host, report),
+      onRolloutReport: (host, report) => rollouts?.onReport(host, report),
     });
     const recordings = new Recordings({ hub, edges, clock, timers, log });
     const traffic = new MeshTraffic({ edges, series, others, hub, clock, timers, log });
@@ -196,10 +196,10 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const catalog = new EmbeddedCatalog();
     const mesh = new Mesh({ settings }, { store, catalog, hub, clock, timers, log, vault });
     await mesh.open();
-    rollouts = new RolloutKeeper({ hub, mesh, store, clock, timers, log });
-    const steps = new StepKeeper({ hub, mesh, store, clock, timers, log });
+    rollouts = new RolloutController({ hub, mesh, store, clock, timers, log });
+    const steps = new AdoptController({ hub, mesh, store, clock, timers, log });
     const adoption = { steps, observations: new Observations(config.stateDir) };
-    const keys = keepGossipKeys(issuer, hub, deps);
+    const keys = rotateGossipKeys(issuer, hub, deps);
     gossip = await joinPool(config, hub, deps);
     let port = 0;
     let addresses: HostAddresses | undefined;
@@ -208,7 +208,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       (await catalogLink?.seenByOthers())?.has(host) ?? false;
     const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
     const absent = new AbsentHosts(
-      { heldMaxMs: (certificateLifetimeMs ?? LEAF_LIFETIME_MS) + returnGraceMs },
+      { deferMaxMs: (certificateLifetimeMs ?? LEAF_LIFETIME_MS) + returnGraceMs },
       {
         ...deps,
         hosts: () => hub.latest?.hosts ?? [],
@@ -218,16 +218,16 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         changeHosts: (who, compute) => mesh.changeHosts(who, compute),
       },
     );
-    const people = new LoginBook({
+    const userSessions = new SessionStore({
       store,
       vault,
       clock,
       changeAccess: (compute) => mesh.changeAccess(compute),
     });
-    const logins = new Logins({ book: people, vault, clock, log });
-    const operators = new OperatorSessions({ store, people, clock });
+    const logins = new Logins({ sessions: userSessions, vault, clock, log });
+    const operators = new OperatorSessions({ store, userSessions, clock });
     const limits = new Limits(clock);
-    const live = new Live({
+    const live = new LiveFeed({
       sessions: operators,
       hub,
       graph: (windowSeconds) => graphNow({ hub, traffic, clock }, windowSeconds, "service"),
@@ -235,11 +235,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       timers,
       log,
     });
-    store.onForeignWrite(() => live.lookAgain());
-    const secrets = new SecretBook(vault);
+    store.onForeignWrite(() => live.recheckSessions());
+    const secrets = new SecretCodec(vault);
     const orders = new CertificateOrders({
       ...deps,
-      ...{ store, book: secrets, order: orderCertificate },
+      ...{ store, secretCodec: secrets, order: orderCertificate },
       changeAccess: (compute) => mesh.changeAccess(compute),
       agents: () => hub.statuses(),
       random: new SeededRandom(randomBytes(4).readInt32LE()),
@@ -256,25 +256,25 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       hostCount: () => hub.latest?.hosts.length ?? 0,
       onList: (list) => {
         hub.publishServers(list);
-        traffic.follow();
+        traffic.startFeeding();
       },
       isReadyAt: async (url) =>
         (await postJson(new URL(READY_PATH, url), {}, serverTls(trust(), undefined))).ok,
       handOver: () => hub.handOver(),
     });
-    const door = makeLocalDoor(config.stateDir);
+    const localAccess = createLocalAccess(config.stateDir);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
       ...{ store, mesh, hub, edges, traffic, others, issuer, clock, timers, log, limits },
       ...adoption,
-      ...{ secrets, orders, people, logins, vault },
+      ...{ secrets, orders, userSessions, logins, vault },
       joins: new JoinBatches({
         ...deps,
         commit: (uses) => mesh.join(...uses),
         sessionCount: () => hub.sessionCount,
       }),
       version,
-      answered: (route, status) => meter.answered(route, status),
+      onResponse: (route, status) => meter.onResponse(route, status),
       servers: () => presence.urls,
       otherServers: () => presence.others,
       isReady: () => presence.isReady,
@@ -287,14 +287,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       returnGraceMs,
       startedMs: clock.nowMs(),
       hostAddresses,
-      localSha256: door.sha256,
-      accessEnded: () => live.lookAgain(),
+      localSha256: localAccess.sha256,
+      accessEnded: () => live.recheckSessions(),
     });
     const changes = new ChangeIndex(store);
     app.route(
       "/",
       dashboardRoutes({
-        ...{ store, mesh, hub, clock, log, people, logins, limits, series, traffic, changes },
+        ...{ store, mesh, hub, clock, log, userSessions, logins, limits, series, traffic, changes },
         sessions: operators,
         ...adoption,
       }),
@@ -314,7 +314,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         }),
       }),
     );
-    const refusals = new Refusals(hub, clock);
+    const refusals = new DenialCollector(hub, clock);
     const recorder = {
       hub,
       mesh,
@@ -330,8 +330,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       metricsRoutes({
-        ...{ store, hub, issuer, meter, secrets, version, clock, log, people, limits },
-        localSha256: door.sha256,
+        ...{ store, hub, issuer, meter, secrets, version, clock, log, userSessions, limits },
+        localSha256: localAccess.sha256,
         isReady: () => presence.isReady,
       }),
     );
@@ -341,9 +341,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     };
     const topics = {
       ...recorderTopics(recorder),
-      hosts: topic(hostsQuestion, ({ only }) => hostShareOf(sessionFacts, only)),
+      hosts: topic(hostsQuery, ({ only }) => hostShareOf(sessionFacts, only)),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
-      minute: topic(minuteQuestion, ({ minute }) => traffic.minute(minute)),
+      minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     };
     app.route("/", shareRoutes({ trustDomain: config.trustDomain, ownId }, topics));
     const sessions = new Sessions(config, { hub, store, clock, timers, log, limits });
@@ -359,19 +359,19 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       },
     );
     ({ port } = await listener.listen(config.listen.address, config.listen.port));
-    door.open({
+    localAccess.open({
       server: urlOf(localAddressOf(config.listen.address), port),
       caPem: issuer.trustBundle.join(""),
     });
-    const renewal = keepRenewed(issuer, names, credentials, deps, async (renewed) => {
+    const renewal = startCertificateRenewal(issuer, names, credentials, deps, async (renewed) => {
       await signer.adopt(renewed);
       listener.rotate(tlsOf(renewed, issuer));
     });
-    void orders.look();
+    void orders.reconcile();
     await presence.start();
     await sources.start(config.sources ?? { sources: [] }, config.consul);
-    catalogLink = await followCatalog(config, deps, { store, hub });
-    addresses = followHosts(deps, { hub, mesh }, gossip, isElsewhere);
+    catalogLink = await startCatalogSync(config, deps, { store, hub });
+    addresses = trackHostAddresses(deps, { hub, mesh }, gossip, isElsewhere);
     absent.start();
     return {
       get url() {
@@ -383,7 +383,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       operatorTokenFile,
       routes: routesOf(app),
       close: async () => {
-        door.close();
+        localAccess.close();
         orders.stop();
         renewal.cancel();
         live.close();
@@ -412,14 +412,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   }
 }
 
-function keepGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
-  const look = (): Timer => {
+function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDeps): Timer {
+  const check = (): Timer => {
     hub.gossip.setKeys(gossipKeys(issuer.gossipSecret, clock.wallMs()));
-    return timers.after(KEYS_LOOK_MS, () => {
-      timer = look();
+    return timers.after(KEYS_CHECK_MS, () => {
+      timer = check();
     });
   };
-  let timer = look();
+  let timer = check();
   return { cancel: () => timer.cancel() };
 }
 
@@ -438,7 +438,7 @@ async function joinPool(
     { ...deps, random, heartbeats: WATCHED_BY_OTHERS, onHealth: () => undefined },
   );
   hub.gossip.addServer();
-  const list = new PoolList({}, { ...deps, onChange: (pool) => session.follow(pool) });
+  const list = new PoolList({}, { ...deps, onChange: (pool) => session.update(pool) });
   const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined, [speaksMembers(undefined)]);
   hub.gossip.onMembers = () => {
     const message = feed?.();
@@ -467,7 +467,7 @@ async function openStore(
 }
 
 /** Where Consul is the registry, its catalog lists the mesh's services. */
-async function followCatalog(
+async function startCatalogSync(
   { consul: access }: RegistryConfig,
   { clock, timers, log }: RegistryDeps,
   { store, hub }: { readonly store: Store; readonly hub: Hub },
@@ -477,7 +477,7 @@ async function followCatalog(
   const { openConsulClient } = await import("./store/open-consul.ts");
   const { PREFIX_DEFAULT } = await import("./store/consul-state.ts");
   const consul = openConsulClient(access);
-  const facts = () => hub.latest?.facts ?? NO_FACTS;
+  const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
   const link = publishToConsul(PREFIX_DEFAULT, {
     consul,
     clock,
@@ -500,7 +500,7 @@ async function followCatalog(
 }
 
 /** Where hosts are reached is stored as their sessions show it. */
-function followHosts(
+function trackHostAddresses(
   deps: RegistryDeps,
   { hub, mesh }: { readonly hub: Hub; readonly mesh: Mesh },
   gossip: GossipSession | undefined,
@@ -508,14 +508,14 @@ function followHosts(
 ): HostAddresses {
   const addresses = new HostAddresses({
     ...deps,
-    seated: () => hub.seated,
+    activeSessions: () => hub.activeSessions,
     recordOf: (host) => hub.recordOf(host),
     refuse: (copy, first) => hub.refuse(copy, first),
     move: (host, address) => mesh.moveHost(host, address),
     isElsewhere,
     isSilent: (host) => gossip?.isSilent(host) ?? false,
   });
-  hub.onSeated = (session) => void addresses.follow(session);
+  hub.onActivated = (session) => void addresses.reconcile(session);
   return addresses;
 }
 
@@ -550,7 +550,7 @@ const tlsOf = (credentials: ServerCredentials, issuer: Issuer): TlsCredentials =
   trustBundle: issuer.trustBundle,
 });
 
-function keepRenewed(
+function startCertificateRenewal(
   issuer: Issuer,
   names: ServerNames,
   first: ServerCredentials,
@@ -577,16 +577,16 @@ function keepRenewed(
     }
   };
   let pending = timers.after(halfLifeOf(first), () => void renew());
-  const look = (): Timer =>
-    timers.after(NAMES_LOOK_MS, () => {
+  const check = (): Timer =>
+    timers.after(NAMES_CHECK_MS, () => {
       if (names.haveChanged) void renew();
-      looking = look();
+      nameCheckTimer = check();
     });
-  let looking = look();
+  let nameCheckTimer = check();
   return {
     cancel() {
       pending.cancel();
-      looking.cancel();
+      nameCheckTimer.cancel();
     },
   };
 }

@@ -7,11 +7,11 @@ type FieldPath = readonly PropertyKey[];
 interface Options {
   /** Of protocol buffers: values that the schema refuses, and that mean nothing. */
   readonly hasZeros: boolean;
-  readonly tell: (path: FieldPath) => void;
+  readonly onDropped: (path: FieldPath) => void;
 }
 
 /** What keeps clients out. Without a value it is most likely a mistake, which would let them in. */
-const GUARDS = ["tls", "validation"];
+const SECURITY_FIELDS = ["tls", "validation"];
 
 /** Not an empty list: where the schema refuses one, it would mean the opposite of what its writer thinks. */
 const isZero = (value: unknown): boolean => value === "" || value === 0;
@@ -33,18 +33,17 @@ export function withoutEmpty(
   const shape: Readonly<Record<string, z.core.$ZodType>> = schema.shape;
   return Object.fromEntries(
     Object.entries(value).flatMap(([name, inner]) => {
-      if (GUARDS.includes(name)) return [[name, inner]];
+      if (SECURITY_FIELDS.includes(name)) return [[name, inner]];
       const field = Object.hasOwn(shape, name) ? shape[name] : undefined;
       const at = [...path, name];
-      if (!isLeftOut(field, inner, options))
-        return [[name, withoutEmpty(field, inner, options, at)]];
-      options.tell(at);
+      if (!isUnset(field, inner, options)) return [[name, withoutEmpty(field, inner, options, at)]];
+      options.onDropped(at);
       return [];
     }),
   );
 }
 
-function isLeftOut(
+function isUnset(
   field: z.core.$ZodType | undefined,
   value: unknown,
   { hasZeros }: Options,

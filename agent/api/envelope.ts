@@ -1,7 +1,7 @@
 // What is around a spec: apiVersion, kind and metadata, in Kubernetes' shape. Decides what a document is at all: ours, a
 // Kubernetes kind to skip, something Istio has that we do not yet, or nothing we know.
 
-import { kindsOfEnvoy, refuseForEnvoy } from "./envoy-kinds.ts";
+import { envoyKindErrors, kindsOfEnvoy } from "./envoy-kinds.ts";
 import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./resource.ts";
 import { DEFAULT_NAMESPACE } from "./schema/constants.ts";
 import type { ResourceDocument } from "./schema/document.ts";
@@ -40,7 +40,7 @@ export function envelopeOf(document: unknown): Envelope {
     return { ...nothing, title: undefined, findings };
   }
   const { metadata, spec } = document;
-  const { apiVersion, kind } = sinceRenamed(document);
+  const { apiVersion, kind } = currentTypeOf(document);
   if (typeof apiVersion !== "string" || typeof kind !== "string") {
     if (typeof apiVersion !== "string") refuse(["apiVersion"], missing(apiVersion));
     if (typeof kind !== "string") refuse(["kind"], missing(kind));
@@ -48,7 +48,7 @@ export function envelopeOf(document: unknown): Envelope {
   }
   const title = titleOf(kind, metadata);
   if (kindsOfEnvoy(groupOf(apiVersion)).includes(kind))
-    return { ...nothing, apiVersion, title, findings: refuseForEnvoy(kind, spec) };
+    return { ...nothing, apiVersion, title, findings: envoyKindErrors(kind, spec) };
   const known = findKind(apiVersion, kind, findings);
   if (known === undefined) return { ...nothing, apiVersion, title, findings };
   for (const name of Object.keys(document)) {
@@ -61,7 +61,7 @@ export function envelopeOf(document: unknown): Envelope {
 }
 
 /** What was experimental is kept by its later name, which has the same fields. */
-function sinceRenamed({ apiVersion, kind }: { readonly [name: string]: unknown }) {
+function currentTypeOf({ apiVersion, kind }: { readonly [name: string]: unknown }) {
   return kind === "XListenerSet" && apiVersion === "gateway.networking.x-k8s.io/v1alpha1"
     ? typeOf("ListenerSet")
     : { apiVersion, kind };
@@ -83,7 +83,7 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
   const instead = NOT_YET[group]?.[kind];
   if (instead !== undefined)
     return refuse("kind", `${kind} is not supported yet${instead && `: ${instead}`}`);
-  const known = kindCalled(apiVersion, kind);
+  const known = kindNamed(apiVersion, kind);
   if (known !== undefined) {
     const { group: own, versions } = KINDS[known];
     if (own === group && versions.includes(apiVersion.slice(group.length + 1))) return known;
@@ -108,7 +108,7 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
   return undefined;
 }
 
-function kindCalled(apiVersion: string, kind: string): Kind | undefined {
+function kindNamed(apiVersion: string, kind: string): Kind | undefined {
   const name = kindOf({ apiVersion, kind });
   return isKind(name) && typeOf(name).kind === kind ? name : undefined;
 }

@@ -57,7 +57,7 @@ const KINDS_OF_ENVOY: Readonly<Record<string, readonly string[]>> = {
 export const kindsOfEnvoy = (group: string): readonly string[] => KINDS_OF_ENVOY[group] ?? [];
 
 /** Why such a resource is refused. */
-export function refuseForEnvoy(kind: string, spec: unknown): Finding[] {
+export function envoyKindErrors(kind: string, spec: unknown): Finding[] {
   const refuse = (path: Finding["path"], reason: string): Finding => ({
     path,
     reason,
@@ -70,7 +70,7 @@ export function refuseForEnvoy(kind: string, spec: unknown): Finding[] {
   return [
     refuse(["kind"], what),
     ...patches.flatMap((one: unknown, i) => {
-      const instead = insteadOf(one);
+      const instead = adviceFor(one);
       return instead === undefined
         ? []
         : refuse(["spec", "configPatches", i], `has no effect here: ${instead}`);
@@ -78,7 +78,7 @@ export function refuseForEnvoy(kind: string, spec: unknown): Finding[] {
   ];
 }
 
-function insteadOf(given: unknown): string | undefined {
+function adviceFor(given: unknown): string | undefined {
   const { patch } = isMapping(given) ? given : {};
   const text = JSON.stringify(patch ?? null)
     .replaceAll("_", "")

@@ -12,7 +12,7 @@ export const networkOf = (labels: { readonly [name: string]: string }): string |
 /** A host is in one network, which any of its Workloads may name: the first one by name holds. `tell`: of each that names another. */
 export function networksOfHosts(
   documents: readonly ResourceDocument[],
-  tell: (title: string, reason: string) => void = () => {},
+  warn: (title: string, reason: string) => void = () => {},
 ): ReadonlyMap<string, string> {
   const found = new Map<string, { readonly network: string; readonly by: string }>();
   const workloads = documents
@@ -26,7 +26,7 @@ export function networksOfHosts(
       const before = found.get(host);
       if (before === undefined) found.set(host, { network, by: title });
       else if (before.network !== network)
-        tell(title, `is ignored for host ${host}, which is in ${before.network} by ${before.by}`);
+        warn(title, `is ignored for host ${host}, which is in ${before.network} by ${before.by}`);
     }
   }
   return new Map([...found].map(([host, { network }]) => [host, network]));

@@ -10,23 +10,23 @@ const resource = (apiVersion: string, kind: string, spec: Spec) => ({
   metadata: { name: "x" },
   spec,
 });
-const complaints = (document: unknown): string[] =>
+const problemsIn = (document: unknown): string[] =>
   checkResource(document).problems.map((p) => `${p.path} ${p.reason}`);
 const virtualService = (spec: Spec) =>
-  complaints(resource(NETWORKING, "VirtualService", { hosts: ["reviews"], ...spec }));
+  problemsIn(resource(NETWORKING, "VirtualService", { hosts: ["reviews"], ...spec }));
 const route = (more: Spec) =>
   virtualService({ http: [{ route: [{ destination: { host: "reviews" } }], ...more }] });
 const rule = (spec: Spec) =>
-  complaints(resource(NETWORKING, "DestinationRule", { host: "reviews", ...spec }));
-const policy = (spec: Spec) => complaints(resource(SECURITY, "AuthorizationPolicy", spec));
+  problemsIn(resource(NETWORKING, "DestinationRule", { host: "reviews", ...spec }));
+const policy = (spec: Spec) => problemsIn(resource(SECURITY, "AuthorizationPolicy", spec));
 const limits = (...some: Spec[]) =>
-  complaints(
+  problemsIn(
     resource("ironmesh.dev/v1", "RateLimit", {
       limits: some.map((limit) => ({ name: "all", requests: 10, ...limit })),
     }),
   );
 const workload = (spec: Spec) =>
-  complaints(
+  problemsIn(
     resource("ironmesh.dev/v1", "Workload", {
       hosts: ["host-1"],
       serviceAccount: "reviews",
@@ -35,7 +35,7 @@ const workload = (spec: Spec) =>
     }),
   );
 const entry = (spec: Spec) =>
-  complaints(
+  problemsIn(
     resource(NETWORKING, "ServiceEntry", {
       hosts: ["db.example.com"],
       ports: [{ number: 5432, name: "pg", protocol: "TCP" }],
@@ -75,34 +75,34 @@ test("what Istio has and we do not yet is refused by its path", () => {
   expect(workload({ process: { mesosTask: "x" } })).toEqual([
     "spec.process.mesosTask is not supported yet: write a TaskWorkload (docs/tasks/platforms.md)",
   ]);
-  expect(complaints(resource("telemetry.istio.io/v1", "Telemetry", { targetRefs: [] }))).toEqual([
+  expect(problemsIn(resource("telemetry.istio.io/v1", "Telemetry", { targetRefs: [] }))).toEqual([
     "spec.targetRefs is not supported yet: write the labels of the Workload as selector",
   ]);
 });
 
 test("a consistent hash has exactly one key, and no other balancer beside it", () => {
   const byHash = (hash: object) => rule({ trafficPolicy: { loadBalancer: hash } });
-  const place = "spec.trafficPolicy.loadBalancer";
+  const path = "spec.trafficPolicy.loadBalancer";
   for (const key of [
     { useSourceIp: true },
     { httpHeaderName: "X-User" },
     { httpQueryParameterName: "user", ringHash: { minimumRingSize: 1024 } },
   ])
     expect(byHash({ consistentHash: key })).toEqual([]);
-  const oneOf = `${place}.consistentHash must have exactly one of httpHeaderName, httpCookie, httpQueryParameterName, useSourceIp`;
+  const oneOf = `${path}.consistentHash must have exactly one of httpHeaderName, httpCookie, httpQueryParameterName, useSourceIp`;
   expect(byHash({ consistentHash: {} })).toEqual([oneOf]);
   expect(byHash({ consistentHash: { useSourceIp: true, httpHeaderName: "x" } })).toEqual([oneOf]);
   expect(byHash({ consistentHash: { useSourceIp: false } })).toEqual([
-    `${place}.consistentHash.useSourceIp must be true, or left out`,
+    `${path}.consistentHash.useSourceIp must be true, or left out`,
   ]);
   expect(byHash({ consistentHash: { httpHeaderName: "x y" } })).toEqual([
-    `${place}.consistentHash.httpHeaderName must be the name of a header`,
+    `${path}.consistentHash.httpHeaderName must be the name of a header`,
   ]);
   expect(byHash({ consistentHash: { useSourceIp: true, ringHash: {}, maglev: {} } })).toEqual([
-    `${place}.consistentHash.maglev must not be there beside ringHash`,
+    `${path}.consistentHash.maglev must not be there beside ringHash`,
   ]);
   expect(byHash({ simple: "RANDOM", consistentHash: { useSourceIp: true } })).toEqual([
-    `${place}.simple must not be there beside consistentHash`,
+    `${path}.simple must not be there beside consistentHash`,
   ]);
 });
 
@@ -196,7 +196,7 @@ test("an unknown field is an error that suggests the one that was meant", () => 
     "spec.https is not a field here; did you mean `http`?",
   ]);
   expect(
-    complaints({ ...resource(NETWORKING, "DestinationRule", { host: "a" }), sepc: {} }),
+    problemsIn({ ...resource(NETWORKING, "DestinationRule", { host: "a" }), sepc: {} }),
   ).toEqual(["sepc is not a field here; did you mean `spec`?"]);
 });
 
@@ -210,7 +210,7 @@ test("Kubernetes' own kinds are named and skipped, not refused", () => {
       reason: "apps/v1 Deployment is Kubernetes' own and skipped",
     },
   ]);
-  expect(complaints(resource("v1", "Service", {}))[0]).toContain("v1 Service");
+  expect(problemsIn(resource("v1", "Service", {}))[0]).toContain("v1 Service");
 });
 
 test("fields with an effect in Kubernetes alone are left out with a warning", () => {
@@ -226,16 +226,16 @@ test("fields with an effect in Kubernetes alone are left out with a warning", ()
 });
 
 test("a wrong apiVersion or kind is told what it should be", () => {
-  expect(complaints(resource("networking.istio.io/v1alpha1", "VirtualService", {}))).toEqual([
+  expect(problemsIn(resource("networking.istio.io/v1alpha1", "VirtualService", {}))).toEqual([
     "apiVersion must be networking.istio.io/v1 or networking.istio.io/v1beta1 or networking.istio.io/v1alpha3",
   ]);
-  expect(complaints(resource("security.istio.io/v1", "VirtualService", {}))[0]).toContain(
+  expect(problemsIn(resource("security.istio.io/v1", "VirtualService", {}))[0]).toContain(
     "must be networking.istio.io/v1",
   );
-  expect(complaints(resource("networkin.istio.io/v1", "Foo", {}))[0]).toContain(
+  expect(problemsIn(resource("networkin.istio.io/v1", "Foo", {}))[0]).toContain(
     "did you mean `networking.istio.io`?",
   );
-  expect(complaints(resource(NETWORKING, "VirtualServise", {}))[0]).toContain(
+  expect(problemsIn(resource(NETWORKING, "VirtualServise", {}))[0]).toContain(
     "did you mean `VirtualService`?",
   );
 });
@@ -365,11 +365,11 @@ test("operators in values are refused where nothing would stand for them", () =>
 });
 
 test("a route that answers by itself has no fault and no rewrite, and what else is for forwarding is told as unused", () => {
-  const answers = (over: object) =>
+  const directResponse = (over: object) =>
     virtualService({ http: [{ directResponse: { status: 200 }, ...over }] });
   const edits = { request: { set: { "x-a": "1" } }, response: { remove: ["x-b"] } };
   const unused = "is not used: this route forwards no request";
-  expect(answers({ headers: edits, timeout: "1s", retries: { attempts: 1 } })).toEqual([
+  expect(directResponse({ headers: edits, timeout: "1s", retries: { attempts: 1 } })).toEqual([
     `spec.http[0].timeout ${unused}`,
     `spec.http[0].retries ${unused}`,
     `spec.http[0].headers.request ${unused}`,
@@ -427,7 +427,7 @@ test("a retry budget beside maxRetries is what holds, and the writer is told", (
 });
 
 test("PeerAuthentication by port needs a selector and real ports", () => {
-  const authentication = (spec: Spec) => complaints(resource(SECURITY, "PeerAuthentication", spec));
+  const authentication = (spec: Spec) => problemsIn(resource(SECURITY, "PeerAuthentication", spec));
   expect(authentication({ mtls: { mode: "STRICT" } })).toEqual([]);
   expect(authentication({ portLevelMtls: { "80": { mode: "DISABLE" } } })).toEqual([
     "spec.portLevelMtls needs a selector with matchLabels",
@@ -453,7 +453,7 @@ test("RateLimit: a bucket holds at most a million and refills within a day", () 
 });
 
 test("RateLimit: what would limit nothing, or not what it says, is refused", () => {
-  expect(complaints(resource("ironmesh.dev/v1", "RateLimit", { limits: [] }))).toEqual([
+  expect(problemsIn(resource("ironmesh.dev/v1", "RateLimit", { limits: [] }))).toEqual([
     "spec.limits must not be empty: name something or remove it",
   ]);
   expect(limits({ requests: 0 })[0]).toStartWith("spec.limits[0].requests must be a whole number");
@@ -468,7 +468,7 @@ test("RateLimit: what would limit nothing, or not what it says, is refused", () 
 });
 
 test("ConcurrencyLimit: nothing that would stop everybody, or name nobody", () => {
-  const limit = (spec: Spec) => complaints(resource("ironmesh.dev/v1", "ConcurrencyLimit", spec));
+  const limit = (spec: Spec) => problemsIn(resource("ironmesh.dev/v1", "ConcurrencyLimit", spec));
   expect(limit({})).toEqual([]);
   expect(limit({ maxRequests: 0 })[0]).toStartWith("spec.maxRequests must be a whole number");
   expect(limit({ queue: { timeout: "1" } })[0]).toStartWith("spec.queue.timeout must");
@@ -482,7 +482,7 @@ test("ConcurrencyLimit: nothing that would stop everybody, or name nobody", () =
 
 test("MeshConfig: the mesh has one, and what it cannot do yet is refused by name", () => {
   const config = (spec: Spec, metadata: Spec = { name: "mesh", namespace: "istio-system" }) =>
-    complaints({ apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata, spec });
+    problemsIn({ apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata, spec });
   expect(config({ outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } })).toEqual([]);
   expect(config({}, { name: "other" })).toEqual([
     "metadata.name must be mesh: the mesh has one MeshConfig",
@@ -494,11 +494,11 @@ test("MeshConfig: the mesh has one, and what it cannot do yet is refused by name
 });
 
 test("what is advised for a number is accepted", () => {
-  const complaint = (timeout: unknown) => route({ timeout })[0];
-  expect(complaint(5)).toBe("spec.http[0].timeout must be text, not the number 5: write 5s");
-  expect(complaint("5s")).toBeUndefined();
-  expect(complaint(0)).toEndWith("not the number 0: must be at least 1ms");
-  expect(complaint(true)).toContain("must be a duration such as");
+  const problemFor = (timeout: unknown) => route({ timeout })[0];
+  expect(problemFor(5)).toBe("spec.http[0].timeout must be text, not the number 5: write 5s");
+  expect(problemFor("5s")).toBeUndefined();
+  expect(problemFor(0)).toEndWith("not the number 0: must be at least 1ms");
+  expect(problemFor(true)).toContain("must be a duration such as");
 });
 
 test("AuthorizationPolicy: no rules and an empty rule are meant; empty lists inside are not", () => {
@@ -632,7 +632,7 @@ test("a Workload names its processes in exactly one way, and a slice only if it 
 
 test("nobody may write into the mesh's own namespace", () => {
   expect(
-    complaints({
+    problemsIn({
       ...resource(SECURITY, "PeerAuthentication", {}),
       metadata: { name: "x", namespace: "ironmesh-system" },
     }),
@@ -676,7 +676,7 @@ test("garbage of any type is refused, never thrown on", () => {
 
 test("a probe asks in exactly one way", () => {
   const group = (probe: Spec) =>
-    complaints(resource("networking.istio.io/v1", "WorkloadGroup", { template: {}, probe }));
+    problemsIn(resource("networking.istio.io/v1", "WorkloadGroup", { template: {}, probe }));
   expect(group({ tcpSocket: { port: 1 } })).toEqual([]);
   for (const probe of [{}, { periodSeconds: 1 }, { tcpSocket: { port: 1 }, grpc: { port: 1 } }])
     expect(group(probe)).toEqual([
@@ -687,7 +687,7 @@ test("a probe asks in exactly one way", () => {
 
 test("DYNAMIC_DNS is for names below one, and for what says a name", () => {
   const dynamic = (hosts: string[], protocol: string, more: Spec = {}) =>
-    complaints(
+    problemsIn(
       resource("networking.istio.io/v1", "ServiceEntry", {
         ...{ hosts, resolution: "DYNAMIC_DNS", ports: [{ number: 1, name: "x", protocol }] },
         ...more,

@@ -18,7 +18,7 @@ import { taskWorkloadSpec } from "./ironmesh/task-workload.ts";
 import { workloadSpec } from "./ironmesh/workload.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
 import { gatewaySpec } from "./networking/gateway.ts";
-import { unusedIn } from "./networking/policy-warnings.ts";
+import { trafficPolicyWarnings } from "./networking/policy-warnings.ts";
 import { proxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
 import { serviceEntrySpec, workloadEntrySpec } from "./networking/service-entry.ts";
@@ -71,7 +71,7 @@ const ROUTING = /^(?:networking\.istio\.io|gateway\.networking\.(?:x-)?k8s\.io)\
 
 export type FieldPath = readonly PropertyKey[];
 /** Where a document came from: words, or a function that knows the line of each path. */
-export type Place = string | ((path: FieldPath) => string | undefined);
+export type SourceLocation = string | ((path: FieldPath) => string | undefined);
 
 export interface CheckedResource {
   /** Undefined when an error refused it, and when it is a Kubernetes kind that is skipped with a warning. */
@@ -82,20 +82,20 @@ export interface CheckedResource {
 /** The resource, or all that is wrong with it; warnings alone in the error mean: skipped on purpose. */
 export function parseResource(
   document: unknown,
-  place: Place = "",
+  location: SourceLocation = "",
 ): Result<ResourceDocument, readonly Problem[]> {
-  const { resource, problems } = checkResource(document, place);
+  const { resource, problems } = checkResource(document, location);
   return resource === undefined ? err(problems) : ok(resource);
 }
 
 /** As parseResource, but tells warnings of accepted resources too. */
-export function checkResource(document: unknown, place: Place = ""): CheckedResource {
+export function checkResource(document: unknown, location: SourceLocation = ""): CheckedResource {
   const problems: Problem[] = [];
   const found = envelopeOf(document);
   const report = (severity: Problem["severity"], path: FieldPath, reason: string): void => {
-    const at = typeof place === "string" ? place : place(path);
+    const at = typeof location === "string" ? location : location(path);
     problems.push({
-      ...(at ? { place: at } : {}),
+      ...(at ? { location: at } : {}),
       ...(found.title === undefined ? {} : { document: found.title }),
       path: pathText(path),
       reason,
@@ -110,11 +110,11 @@ export function checkResource(document: unknown, place: Place = ""): CheckedReso
   const spec = takesEmpty
     ? withoutEmpty(schema, found.spec, {
         hasZeros: found.apiVersion.startsWith("networking.istio.io/"),
-        tell: (path) =>
+        onDropped: (path) =>
           report("warning", ["spec", ...path], "is empty, which means left out, as in Istio"),
       })
     : found.spec;
-  const parsed = schema.safeParse(spec, { error: wording });
+  const parsed = schema.safeParse(spec, { error: errorMap });
   for (const issue of parsed.error?.issues ?? [])
     report("error", ["spec", ...issue.path], issue.message);
   if (parsed.success) for (const w of warningsOf(found, parsed.data)) report("warning", ...w);
@@ -139,7 +139,7 @@ function documentOf(found: Envelope, spec: unknown): ResourceDocument | undefine
 }
 
 /** zod's issues in our words: what a field must be, and what stands there instead. */
-const wording: z.core.$ZodErrorMap = (issue) => {
+const errorMap: z.core.$ZodErrorMap = (issue) => {
   switch (issue.code) {
     case "invalid_type":
       if (issue.input === undefined) return "is missing";
@@ -228,9 +228,9 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "DestinationRule") {
     const { trafficPolicy, subsets = [] } = destinationRuleSpec.parse(spec);
     return [
-      ...unusedIn(["spec", "trafficPolicy"], trafficPolicy),
+      ...trafficPolicyWarnings(["spec", "trafficPolicy"], trafficPolicy),
       ...subsets.flatMap((s, i) =>
-        unusedIn(["spec", "subsets", i, "trafficPolicy"], s.trafficPolicy),
+        trafficPolicyWarnings(["spec", "subsets", i, "trafficPolicy"], s.trafficPolicy),
       ),
     ];
   }
@@ -248,4 +248,4 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   return [];
 }
 
-const warningIf = (holds: boolean, warning: Warning): Warning[] => (holds ? [warning] : []);
+const warningIf = (condition: boolean, warning: Warning): Warning[] => (condition ? [warning] : []);

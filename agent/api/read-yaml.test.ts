@@ -199,7 +199,7 @@ items:
 `;
   const read = readResources(text, "list.yaml");
   expect(read.resources.map(titleOf)).toEqual(["PeerAuthentication default/a"]);
-  expect(read.problems).toMatchObject([{ place: "list.yaml:11", path: "spec.mtl" }]);
+  expect(read.problems).toMatchObject([{ location: "list.yaml:11", path: "spec.mtl" }]);
 });
 
 test("what a server finds later is told with the line it stands in", () => {
@@ -211,14 +211,14 @@ spec:
     matchLabels:
       "a.b/c": x
 `;
-  const { places } = readResources(text, "a.yaml");
+  const { locations } = readResources(text, "a.yaml");
   const problem = {
     document: "PeerAuthentication default/a",
     path: 'spec.selector.matchLabels["a.b/c"]',
     reason: "selects nothing",
     severity: "warning",
   } as const;
-  expect(locateProblem(problem, places).place).toBe("a.yaml:7");
-  expect(locateProblem({ ...problem, path: "spec" }, places).place).toBe("a.yaml:4");
-  expect(locateProblem({ ...problem, document: "other" }, places).place).toBeUndefined();
+  expect(locateProblem(problem, locations).location).toBe("a.yaml:7");
+  expect(locateProblem({ ...problem, path: "spec" }, locations).location).toBe("a.yaml:4");
+  expect(locateProblem({ ...problem, document: "other" }, locations).location).toBeUndefined();
 });

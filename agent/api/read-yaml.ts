@@ -22,16 +22,16 @@ export interface ReadResources {
   readonly resources: readonly ResourceDocument[];
   readonly problems: readonly Problem[];
   /** Where each resource's fields stand, by titleOf; see locateProblem. */
-  readonly places: Places;
+  readonly locations: SourceLocations;
 }
-export type Places = ReadonlyMap<string, (path: FieldPath) => string>;
+export type SourceLocations = ReadonlyMap<string, (path: FieldPath) => string>;
 
 /** Reads what people write. `file` is what problems are told to be in: a path, or `stdin`. */
 export function readResources(text: string, file: string): ReadResources {
   const refused = (reason: string, line = 1): ReadResources => ({
     resources: [],
-    problems: [{ place: `${file}:${line}`, path: "", reason, severity: "error" }],
-    places: new Map(),
+    problems: [{ location: `${file}:${line}`, path: "", reason, severity: "error" }],
+    locations: new Map(),
   });
   if (text.length > TEXT_LENGTH_MAX)
     return refused(`is too large: more than ${TEXT_LENGTH_MAX} characters`);
@@ -42,24 +42,24 @@ export function readResources(text: string, file: string): ReadResources {
 
   const resources: ResourceDocument[] = [];
   const problems: Problem[] = [];
-  const places = new Map<string, (path: FieldPath) => string>();
+  const locations = new Map<string, (path: FieldPath) => string>();
   documents.forEach((document, i) => {
-    const placeOf = (offset: number): string => `${file}:${lines.linePos(offset).line}`;
-    const read = readDocument(document, placeOf);
+    const locationOf = (offset: number): string => `${file}:${lines.linePos(offset).line}`;
+    const read = readDocument(document, locationOf);
     resources.push(...read.resources);
-    problems.push(...read.problems.map((p) => named(p, i)).sort(byLine));
-    for (const [title, at] of read.places) places.set(title, at);
+    problems.push(...read.problems.map((p) => withDocumentNumber(p, i)).sort(byLine));
+    for (const [title, at] of read.locations) locations.set(title, at);
   });
-  problems.push(...findTwice(resources, file));
-  return { resources, problems, places };
+  problems.push(...findDuplicates(resources, file));
+  return { resources, problems, locations };
 }
 
-const NOTHING: ReadResources = { resources: [], problems: [], places: new Map() };
+const NOTHING: ReadResources = { resources: [], problems: [], locations: new Map() };
 
 /** Gives a problem that a server found in these resources the file and line it stands in; others stay as they are. */
-export function locateProblem(problem: Problem, places: Places): Problem {
-  const at = problem.place === undefined ? places.get(problem.document ?? "") : undefined;
-  return at === undefined ? problem : { ...problem, place: at(pathOfText(problem.path)) };
+export function locateProblem(problem: Problem, locations: SourceLocations): Problem {
+  const at = problem.location === undefined ? locations.get(problem.document ?? "") : undefined;
+  return at === undefined ? problem : { ...problem, location: at(pathOfText(problem.path)) };
 }
 
 /** The other way round than pathText. */
@@ -68,9 +68,9 @@ const pathOfText = (text: string): FieldPath =>
     index === undefined ? (key ?? name ?? "") : Number(index),
   );
 
-function readDocument(document: Document, placeOf: (offset: number) => string): ReadResources {
+function readDocument(document: Document, locationOf: (offset: number) => string): ReadResources {
   const broken = (offset: number, reason: string): Problem => ({
-    place: placeOf(offset),
+    location: locationOf(offset),
     path: "",
     reason,
     severity: "error",
@@ -90,7 +90,7 @@ function readDocument(document: Document, placeOf: (offset: number) => string): 
   }
   if (value === null) return NOTHING;
   const checked = itemsOf(value).map(([item, path]) => {
-    const at = (inner: FieldPath) => placeOf(offsetOf(contents, [...path, ...inner]));
+    const at = (inner: FieldPath) => locationOf(offsetOf(contents, [...path, ...inner]));
     return { ...checkResource(item, at), at };
   });
   const accepted = checked.flatMap(({ resource, at }) =>
@@ -99,7 +99,7 @@ function readDocument(document: Document, placeOf: (offset: number) => string): 
   return {
     resources: accepted.map(({ resource }) => resource),
     problems: checked.flatMap(({ problems }) => problems),
-    places: new Map(accepted.map(({ resource, at }) => [titleOf(resource), at])),
+    locations: new Map(accepted.map(({ resource, at }) => [titleOf(resource), at])),
   };
 }
 
@@ -113,12 +113,12 @@ function itemsOf(value: unknown): (readonly [item: unknown, path: FieldPath])[] 
   return [[value, []]];
 }
 
-const named = (problem: Problem, index: number): Problem => ({
+const withDocumentNumber = (problem: Problem, index: number): Problem => ({
   ...problem,
   document: `document ${index + 1}${problem.document === undefined ? "" : `, ${problem.document}`}`,
 });
 
-const lineOf = (problem: Problem): number => Number(/:([0-9]+)$/.exec(problem.place ?? "")?.[1]);
+const lineOf = (problem: Problem): number => Number(/:([0-9]+)$/.exec(problem.location ?? "")?.[1]);
 const byLine = (a: Problem, b: Problem): number => lineOf(a) - lineOf(b);
 
 /** Where the last part of a path that exists stands: the key of a mapping, the item of a list. */
@@ -150,7 +150,7 @@ function childOf(
 }
 
 /** Resources that stand twice: the second would silently win. */
-export function findTwice(resources: readonly ResourceDocument[], file: string): Problem[] {
+export function findDuplicates(resources: readonly ResourceDocument[], file: string): Problem[] {
   const seen = new Set<string>();
   return resources.flatMap((resource): Problem[] => {
     const ref = refOf(resource);
@@ -159,6 +159,6 @@ export function findTwice(resources: readonly ResourceDocument[], file: string):
       return [];
     }
     const reason = `${resource.kind} ${resource.metadata.namespace}/${resource.metadata.name} stands twice`;
-    return [{ place: file, path: "metadata.name", reason, severity: "error" }];
+    return [{ location: file, path: "metadata.name", reason, severity: "error" }];
   });
 }

@@ -156,7 +156,7 @@ interface Row {
   readonly prose: string;
 }
 
-interface Sheet {
+interface FieldTable {
   readonly rows: Row[];
   readonly refused: string[];
 }
@@ -180,7 +180,7 @@ supported yet, is refused by name with its file and line; Kubernetes' own kinds 
 are skipped with a warning. Durations are written \`1.5s\`, \`250ms\`, \`1h30m\`.`;
 
 function section(kind: Kind, shared: Map<string, Shape>): string {
-  const { group, versions, called = kind } = KINDS[kind];
+  const { group, versions, documentKind: called = kind } = KINDS[kind];
   const title = called === kind ? kind : `${called} of ${group}`;
   const { prose, example } = ABOUT[kind];
   const schema = SPEC_SCHEMAS[kind];
@@ -189,9 +189,10 @@ function section(kind: Kind, shared: Map<string, Shape>): string {
     unrepresentable: "any",
     reused: "inline",
   }) as Shape;
-  const shown = example === undefined ? "" : ` Example: [${example}](../examples/${example}).`;
+  const exampleLink =
+    example === undefined ? "" : ` Example: [${example}](../examples/${example}).`;
   const served = versions.map((v) => `\`${group}/${v}\``).join(", ");
-  return [`## ${title}`, `${served}. ${prose}${shown}`, sheetText(read(shape, shared))].join(
+  return [`## ${title}`, `${served}. ${prose}${exampleLink}`, tableText(read(shape, shared))].join(
     "\n\n",
   );
 }
@@ -199,17 +200,22 @@ function section(kind: Kind, shared: Map<string, Shape>): string {
 function sharedShapes(shared: Map<string, Shape>): string[] {
   const texts: string[] = [];
   // Reading one may find more: a Map is walked in the order of insertion, additions included.
-  for (const [name, shape] of shared) texts.push(`### ${name}`, sheetText(read(shape, shared)));
+  for (const [name, shape] of shared) texts.push(`### ${name}`, tableText(read(shape, shared)));
   return texts;
 }
 
-function read(shape: Shape, shared: Map<string, Shape>): Sheet {
-  const sheet: Sheet = { rows: [], refused: [] };
+function read(shape: Shape, shared: Map<string, Shape>): FieldTable {
+  const sheet: FieldTable = { rows: [], refused: [] };
   readFields(shape, "", shared, sheet);
   return sheet;
 }
 
-function readFields(shape: Shape, prefix: string, shared: Map<string, Shape>, sheet: Sheet): void {
+function readFields(
+  shape: Shape,
+  prefix: string,
+  shared: Map<string, Shape>,
+  sheet: FieldTable,
+): void {
   for (const [name, field] of Object.entries(shape.properties ?? {})) {
     const isRequired = shape.required?.includes(name) ?? false;
     const { inner, suffix, text } = typeOf(field, shared);
@@ -249,7 +255,7 @@ function plainType(field: Shape): string {
   return field.type ?? "any";
 }
 
-function sheetText({ rows, refused }: Sheet): string {
+function tableText({ rows, refused }: FieldTable): string {
   const table = [
     "| field | type | what it does |",
     "| --- | --- | --- |",

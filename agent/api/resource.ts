@@ -64,7 +64,7 @@ export type Kind = keyof SpecOfKind;
 interface KindInfo {
   readonly group: string;
   /** What documents call it. Absent: as this code does. */
-  readonly called?: string;
+  readonly documentKind?: string;
   /** Served versions, all of one shape; the first is the one we write. */
   readonly versions: readonly string[];
   /** Plural, lower case, as the CLI takes it, and short forms. */
@@ -114,7 +114,7 @@ export const KINDS: Readonly<Record<Kind, KindInfo>> = {
   TaskWorkload: { ...OURS, plural: "taskworkloads", shortNames: ["twl"] },
   KubernetesGateway: {
     ...GATEWAY_API,
-    called: "Gateway",
+    documentKind: "Gateway",
     plural: "kubernetesgateways",
     shortNames: ["gtw"],
   },
@@ -176,8 +176,8 @@ export const KIND_NAMES: readonly Kind[] = [
 
 /** As documents write it. */
 export const typeOf = (kind: Kind): Pick<ResourceDocument, "apiVersion" | "kind"> => {
-  const { group, versions, called = kind } = KINDS[kind];
-  return { apiVersion: `${group}/${versions[0]}`, kind: called };
+  const { group, versions, documentKind = kind } = KINDS[kind];
+  return { apiVersion: `${group}/${versions[0]}`, kind: documentKind };
 };
 
 /** `apiVersion/kind` of all we run, for the hello message. */

@@ -82,11 +82,11 @@ export function summaryOf(doc: ResourceDocument): string {
     case "RequestAuthentication": {
       const { jwtRules = [], ...policy } = readRequestAuthentication(doc);
       const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
-      return `tokens of ${issuers.join(", ") || "nobody"} for ${chosen(policy)}`;
+      return `tokens of ${issuers.join(", ") || "nobody"} for ${targetsText(policy)}`;
     }
     case "AuthorizationPolicy": {
       const { action = "ALLOW", rules = [], ...policy } = readAuthorizationPolicy(doc);
-      return `${action} for ${chosen(policy)}: ${count(rules.length, "rule")}`;
+      return `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`;
     }
     case "RateLimit": {
       const { selector, limits } = readRateLimit(doc);
@@ -164,7 +164,7 @@ export const labelsText = (labels: { readonly [name: string]: string } = {}): st
     .join(" ") || "-";
 
 /** A policy names its workloads by targets or by a selector. */
-const chosen = ({
+const targetsText = ({
   selector,
   targetRefs,
 }: Pick<AuthorizationPolicySpec, "selector" | "targetRefs">): string =>

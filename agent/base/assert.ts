@@ -4,8 +4,8 @@ export class Bug extends Error {
   override readonly name = "Bug";
 }
 
-export function assert(holds: unknown, claim: string): asserts holds {
-  if (!holds) throw new Bug(claim);
+export function assert(condition: unknown, claim: string): asserts condition {
+  if (!condition) throw new Bug(claim);
 }
 
 /** Ends an exhaustive switch: compiles only when every case was taken. */

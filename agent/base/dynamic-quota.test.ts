@@ -1,29 +1,29 @@
 import { expect, test } from "bun:test";
-import { SharedRoom } from "./dynamic-quota.ts";
+import { DynamicQuota } from "./dynamic-quota.ts";
 
 /** Takes as much as it may. */
-function fill(room: SharedRoom, caller: string): number {
-  let taken = 0;
-  for (; room.hasMoreFor(caller); taken++) room.take(caller, 1);
-  return taken;
+function fill(quota: DynamicQuota, caller: string): number {
+  let acquired = 0;
+  for (; quota.hasCapacityFor(caller); acquired++) quota.take(caller, 1);
+  return acquired;
 }
 
 test("one caller alone gets half, and each that comes anew finds room", () => {
-  const room = new SharedRoom(1_000);
-  expect(fill(room, "a")).toBe(501);
-  expect(fill(room, "b")).toBe(250);
-  for (const caller of "cdefg") expect(fill(room, caller)).toBeGreaterThan(7);
-  expect(room.used).toBeLessThan(1_000);
+  const quota = new DynamicQuota(1_000);
+  expect(fill(quota, "a")).toBe(501);
+  expect(fill(quota, "b")).toBe(250);
+  for (const caller of "cdefg") expect(fill(quota, caller)).toBeGreaterThan(7);
+  expect(quota.used).toBeLessThan(1_000);
 });
 
 test("what is given back is free again, and leaves no counter", () => {
-  const room = new SharedRoom(10);
-  const taken = fill(room, "a");
-  room.take("a", -taken);
-  expect([room.used, room.callers, fill(room, "b")]).toEqual([0, 0, taken]);
+  const quota = new DynamicQuota(10);
+  const acquired = fill(quota, "a");
+  quota.take("a", -acquired);
+  expect([quota.used, quota.callers, fill(quota, "b")]).toEqual([0, 0, acquired]);
 });
 
 test("all of a small room can be used", () => {
-  const room = new SharedRoom(2);
-  expect([fill(room, "a"), fill(room, "b")]).toEqual([2, 0]);
+  const quota = new DynamicQuota(2);
+  expect([fill(quota, "a"), fill(quota, "b")]).toEqual([2, 0]);
 });

@@ -2,7 +2,7 @@
 // gets half of the room, and a caller that comes anew finds some. Switches share their buffers in this way (Choudhury and Hahne, "Dynamic queue length
 // thresholds for shared-memory packet switches", 1998).
 
-export class SharedRoom {
+export class DynamicQuota {
   readonly #max: number;
   readonly #used = new Map<string, number>();
   /** By all callers. */
@@ -17,7 +17,7 @@ export class SharedRoom {
     return this.#used.size;
   }
 
-  hasMoreFor(caller: string): boolean {
+  hasCapacityFor(caller: string): boolean {
     const free = this.#max - this.used;
     return free > 0 && (this.#used.get(caller) ?? 0) <= free;
   }

@@ -4,9 +4,9 @@
 /** A caller with less than its equal part gets in up to this much beyond the bound when nothing may go. */
 const RESERVE = 1 / 8;
 
-export class Crowd<T> {
+export class FairSet<T> {
   readonly #max: number;
-  readonly #held = new Map<string, Set<T>>();
+  readonly #byCaller = new Map<string, Set<T>>();
   #size = 0;
 
   constructor(max: number) {
@@ -18,35 +18,36 @@ export class Crowd<T> {
   }
 
   *all(): Iterable<T> {
-    for (const held of [...this.#held.values()]) yield* [...held];
+    for (const entries of [...this.#byCaller.values()]) yield* [...entries];
   }
 
   of(caller: string): Iterable<T> {
-    return this.#held.get(caller) ?? [];
+    return this.#byCaller.get(caller) ?? [];
   }
 
-  add(caller: string, one: T): void {
-    const held = this.#held.get(caller) ?? new Set();
-    this.#held.set(caller, held);
-    this.#size += held.has(one) ? 0 : 1;
-    held.add(one);
+  add(caller: string, entry: T): void {
+    const entries = this.#byCaller.get(caller) ?? new Set();
+    this.#byCaller.set(caller, entries);
+    this.#size += entries.has(entry) ? 0 : 1;
+    entries.add(entry);
   }
 
-  delete(caller: string, one: T): void {
-    const held = this.#held.get(caller);
-    if (held?.delete(one) !== true) return;
+  delete(caller: string, entry: T): void {
+    const entries = this.#byCaller.get(caller);
+    if (entries?.delete(entry) !== true) return;
     this.#size--;
-    if (held.size === 0) this.#held.delete(caller);
+    if (entries.size === 0) this.#byCaller.delete(caller);
   }
 
   /** For one more of `caller`: "room"; or whom to end first, which is the oldest of the largest caller that `mayGo`; or "none": refuse it. */
-  makeRoom(caller: string, mayGo: (one: T) => boolean): { readonly ends: T } | "room" | "none" {
+  admit(caller: string, canEvict: (entry: T) => boolean): { readonly evict: T } | "room" | "none" {
     if (this.#size < this.#max) return "room";
-    let largest = this.#held.get(caller) ?? new Set<T>();
+    let largest = this.#byCaller.get(caller) ?? new Set<T>();
     const own = largest.size;
-    for (const held of this.#held.values()) if (held.size > largest.size) largest = held;
-    for (const one of largest) if (mayGo(one)) return { ends: one };
-    const part = this.#max / (this.#held.size + 1);
-    return own < part && this.#size < this.#max * (1 + RESERVE) ? "room" : "none";
+    for (const entries of this.#byCaller.values())
+      if (entries.size > largest.size) largest = entries;
+    for (const entry of largest) if (canEvict(entry)) return { evict: entry };
+    const fairShare = this.#max / (this.#byCaller.size + 1);
+    return own < fairShare && this.#size < this.#max * (1 + RESERVE) ? "room" : "none";
   }
 }

@@ -17,7 +17,7 @@ export interface Log {
 
 /** Escapes what JSON.stringify leaves and a terminal obeys: DEL, C1 controls, line separators, marks that turn the direction of text. Peers
  *  choose some of the texts in a log; programs read the same values. */
-export const inertJson = (json: string): string =>
+export const escapeJsonForTerminal = (json: string): string =>
   json.replaceAll(
     /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
@@ -58,7 +58,7 @@ export class LineLog implements Log {
   #line(level: LogLevel, message: string, fields: LogFields | undefined): void {
     if (RANK[level] > RANK[this.level]) return;
     const time = new Date(this.#wallMs()).toISOString();
-    this.#write(`${inertJson(JSON.stringify({ time, level, message, ...fields }))}\n`);
+    this.#write(`${escapeJsonForTerminal(JSON.stringify({ time, level, message, ...fields }))}\n`);
   }
 }
 

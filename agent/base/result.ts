@@ -10,7 +10,7 @@ export const err = <E>(error: E): Err<E> => ({ ok: false, error });
 /** One thing wrong in what a person wrote: where, what, and what to do next. */
 export interface Problem {
   /** File and line when known, e.g. `mesh.yaml:12`. */
-  readonly place?: string;
+  readonly location?: string;
   /** Which resource, e.g. `VirtualService default/reviews`. */
   readonly document?: string;
   /** Field path inside the document, e.g. `spec.http[0].route[1].weight`. */

@@ -15,7 +15,7 @@ export interface Slots {
 /** Slots below 64 are the agent's own (0: open connections); the compiler hands out the others. */
 
 /** Rises whenever some host went down or came back: who remembers the last value knows whether to look again. */
-export const HEALTH_TURN_SLOT = 1;
+export const HEALTH_GENERATION_SLOT = 1;
 /** Hosts that are down now. */
 export const HOSTS_DOWN_SLOT = 2;
 /** 1 while the agent installs the host's first rules. It cannot reach an app without them, so it refuses mesh handshakes, and callers try another host. */
@@ -62,7 +62,7 @@ export class SharedSlots implements Slots {
 }
 
 /** Gives back what a thread that runs no more still held; returns in how many slots. */
-export function giveBack(memory: SharedArrayBuffer, held: SharedArrayBuffer): number {
+export function releaseThreadSlots(memory: SharedArrayBuffer, held: SharedArrayBuffer): number {
   const cells = new Int32Array(memory);
   const left = new Int32Array(held);
   let slots = 0;

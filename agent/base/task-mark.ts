@@ -8,12 +8,12 @@ type Texts = { readonly [name: string]: string };
 /** Its value is the name of the TaskWorkload. */
 export const TASK_LABEL = "ironmesh.dev/task-workload";
 /** Its value is TaskPlaces, as JSON. */
-export const PLACES_ANNOTATION = "ironmesh.dev/task-places";
+export const LOCATIONS_ANNOTATION = "ironmesh.dev/task-places";
 /** 12 hex digits, so that a task's author cannot cheaply choose an id that gives another task's name. */
 const TAG_LENGTH = 12;
 
 /** Where a task's processes can be, in addition to what `spec.process` names. */
-export interface TaskPlaces {
+export interface TaskLocations {
   readonly cgroups?: readonly string[];
   /** Names in Docker or podman. */
   readonly containers?: readonly string[];
@@ -34,13 +34,13 @@ export function taskWorkloadOf(workload: string, labels: Texts): string | undefi
 }
 
 /** Undefined: the Workload is not a task's. Invalid entries are dropped, so they give no process an identity. */
-export function readTaskPlaces(workload: {
+export function readTaskLocations(workload: {
   readonly name: string;
   readonly labels: Texts;
   readonly annotations?: Texts | undefined;
-}): TaskPlaces | undefined {
+}): TaskLocations | undefined {
   if (taskWorkloadOf(workload.name, workload.labels) === undefined) return undefined;
-  const given = mappingOf(workload.annotations?.[PLACES_ANNOTATION] ?? "{}");
+  const given = mappingOf(workload.annotations?.[LOCATIONS_ANNOTATION] ?? "{}");
   // These names have no slash, and do not begin with a dot.
   const [networkNamespace] = validOf([given["networkNamespace"]], isContainerName);
   return {

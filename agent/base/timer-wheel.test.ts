@@ -84,7 +84,7 @@ test("however deadlines are set, sleeping as long as the wheel says never misses
         const due = now + delay;
         wheel.after(delay, () => late.push(now - due));
       }
-      for (let turns = 0; turns < 5_000 && wheel.pending > 0; turns++) {
+      for (let iterations = 0; iterations < 5_000 && wheel.pending > 0; iterations++) {
         now += Math.max(0.5, wheel.sleepMs(100));
         wheel.runDue();
       }

@@ -27,7 +27,7 @@ export class Deadline implements Timer {
 
   /** Sets or moves it; Infinity: it is never due. */
   set(atMs: number): void {
-    this.#wheel.place(this, atMs);
+    this.#wheel.schedule(this, atMs);
   }
 
   cancel(): void {
@@ -56,7 +56,7 @@ export class TimerWheel implements Timers {
     return deadline;
   }
 
-  place(deadline: Deadline, atMs: number): void {
+  schedule(deadline: Deadline, atMs: number): void {
     if (deadline.slot >= 0) this.remove(deadline);
     if (atMs === Number.POSITIVE_INFINITY) return;
     const tick = Math.max(this.#tick + 1, Math.ceil(atMs / TICK_MS));

@@ -62,7 +62,7 @@ test("a host that has not joined, or whose trust is damaged, is told what to do"
         random: new SeededRandom(1),
         log: SILENT_LOG,
         hostAddresses: () => [],
-        taken: () => [],
+        portConflicts: () => [],
         clearSlots() {},
         slots: new SharedSlots(new ArrayBuffer(64)),
         series: () => [],

@@ -1,6 +1,6 @@
 // The control side of one agent, put together: what it knows from disk serves first, then it talks to the config server.
 // agent.ts gives it the kernel's things and the data threads' ears; it decides nothing about traffic.
-import type { DecisionAnswer } from "../api/session/decisions.ts";
+import type { DecisionResponse } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
@@ -10,18 +10,18 @@ import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
 import { ANNOUNCED } from "../policy/fail-closed/enforced-fields.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import { LazySteps } from "./adopt/lazy-steps.ts";
 import type { RedirectView } from "./adopt/step-run.ts";
-import { StepsWhenSent } from "./adopt/steps-when-sent.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
 import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
-import { ConfigPlane, loadCompiler, type StepGate } from "./config/applier.ts";
+import { ConfigApplier, loadCompiler, type StepGate } from "./config/applier.ts";
 import { CompilerThreads } from "./config/compiler-threads.ts";
 import { DiskSnapshotStore } from "./config/snapshot-store.ts";
 import type { PoolList } from "./gossip/member-list.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
-import { GivenCredentials } from "./identity/gateway-secrets.ts";
-import { IdentityKeeper } from "./identity/identity.ts";
+import { GatewaySecrets } from "./identity/gateway-secrets.ts";
+import { CertificateRenewer } from "./identity/identity.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";
@@ -53,7 +53,7 @@ export interface ControlDeps {
   readonly log: Log;
   hostAddresses(): readonly string[];
   /** See AddressesRequest. */
-  taken(): readonly string[];
+  portConflicts(): readonly string[];
   /** Zeroes slots that change hands. */
   clearSlots(slots: readonly number[]): void;
   /** What the data threads count. */
@@ -65,7 +65,7 @@ export interface ControlDeps {
   /** The gossip pool as the server tells it; undefined: this agent takes no part. */
   readonly pool?: PoolList | undefined;
   /** Of what this host refused, for its server; undefined: it cannot be asked. */
-  readonly explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
+  readonly explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Absent: this host takes no steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
   readonly ownReport?: SessionDeps["ownReport"];
@@ -77,8 +77,8 @@ export interface ControlDeps {
 
 export interface Control {
   readonly host: HostState;
-  readonly identities: IdentityKeeper;
-  readonly plane: ConfigPlane;
+  readonly identities: CertificateRenewer;
+  readonly applier: ConfigApplier;
   readonly session: ServerSession;
   /** For single questions to the config server. */
   readonly client: ServerClient;
@@ -88,7 +88,7 @@ export interface Control {
   /** After a stop(): a successor that was to go on did not. */
   resume(): void;
   /** In an old process, after stop(): uses the serving agent's keys and roots. */
-  followKeys(keys: ThreadKeys): void;
+  useKeys(keys: ThreadKeys): void;
 }
 
 /** Throws when this host has not joined or its state is damaged; the message says what to do. Resolves when the last good
@@ -97,31 +97,32 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const host = await openHost(config.stateDir);
   const trust = await openTrust(config.stateDir);
   const choice = await openServerChoice(config.stateDir, host, deps);
-  const identities: IdentityKeeper = makeIdentities(config, { ...deps, choice }, host, trust);
-  let followed: ThreadKeys | undefined;
-  const tls = (): ServerTlsOptions => serverTls(trust, followed?.identities[0] ?? identities.own);
+  const identities: CertificateRenewer = makeIdentities(config, { ...deps, choice }, host, trust);
+  let successorKeys: ThreadKeys | undefined;
+  const tls = (): ServerTlsOptions =>
+    serverTls(trust, successorKeys?.identities[0] ?? identities.own);
   const onSnapshot: ControlDeps["onSnapshot"] = (snapshot) => {
     if (!isStopped) {
       // The agent waits for the snapshot's keys, which come by onKeys.
-      void identities.follow(snapshot.workloads.map(({ identity }) => identity));
+      void identities.setIdentities(snapshot.workloads.map(({ identity }) => identity));
       rollouts.start();
     }
     return deps.onSnapshot(snapshot);
   };
   let isStopped = false;
   const client = new HttpsServerClient(choice, { tls });
-  const steps = new StepsWhenSent({
+  const steps = new LazySteps({
     ...{ ...deps, host: host.host, stateDir: config.stateDir, trust, client },
     identities: () => identities.identities,
-    keep: () => plane.keep(),
+    persist: () => applier.persist(),
     fallBack: async () => {
       if (isStopped) return false;
-      if (await plane.fallBack()) session.reconnect(); // the server must learn which version runs now
+      if (await applier.fallBack()) session.reconnect(); // the server must learn which version runs now
       return true;
     },
   });
-  const plane: ConfigPlane = makePlane(config, { ...deps, onSnapshot, steps }, host);
-  const credentials = new GivenCredentials(config.stateDir, deps);
+  const applier: ConfigApplier = makeConfigApplier(config, { ...deps, onSnapshot, steps }, host);
+  const credentials = new GatewaySecrets(config.stateDir, deps);
   const session: ServerSession = new ServerSession(
     {
       host: host.host,
@@ -132,7 +133,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     {
       ...deps,
       transport: new WebSocketTransport({ ...deps, tls }),
-      plane,
+      applier,
       credentials,
       choice,
       onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
@@ -152,15 +153,15 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const reporter = new EdgeReporter({ ...deps, report: (report) => session.report(report) });
   const rollouts = new RolloutReporter({
     ...deps,
-    snapshot: () => plane.snapshot,
+    snapshot: () => applier.snapshot,
     report: (report) => session.report(report),
   });
   await identities.boot();
   identities.start();
   reporter.start();
-  await plane.bootCompiled();
+  await applier.bootCompiled();
   // The sources first: what the hello names as known is not sent again.
-  plane
+  applier
     .bootSources()
     .catch((cause: unknown) =>
       deps.log.error("the stored version cannot be used", { cause: String(cause) }),
@@ -173,7 +174,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   return {
     host,
     identities,
-    plane,
+    applier,
     session,
     client,
     trust,
@@ -186,21 +187,21 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       session.stop();
       credentials.stop();
       identities.stop();
-      await plane.settled();
+      await applier.flush();
     },
     resume: () => {
       isStopped = false;
-      plane.resume();
+      applier.resume();
       identities.start();
-      if (plane.snapshot !== undefined)
-        void identities.follow(plane.snapshot.workloads.map(({ identity }) => identity));
+      if (applier.snapshot !== undefined)
+        void identities.setIdentities(applier.snapshot.workloads.map(({ identity }) => identity));
       reporter.start();
       rollouts.start();
       session.start();
       addresses.start();
     },
-    followKeys: (keys) => {
-      followed = keys;
+    useKeys: (keys) => {
+      successorKeys = keys;
       trust.replace(keys.trustBundle);
       deps.onKeys(keys);
     },
@@ -212,11 +213,11 @@ function makeIdentities(
   deps: ControlDeps & { readonly choice: ClientConfig },
   host: HostState,
   trust: TrustBundle,
-): IdentityKeeper {
-  const tellKeys = (): void =>
-    deps.onKeys({ identities: keeper.identities, trustBundle: trust.roots });
-  const tls = (): ServerTlsOptions => serverTls(trust, keeper.own);
-  const keeper: IdentityKeeper = new IdentityKeeper(
+): CertificateRenewer {
+  const publishKeys = (): void =>
+    deps.onKeys({ identities: renewer.identities, trustBundle: trust.roots });
+  const tls = (): ServerTlsOptions => serverTls(trust, renewer.own);
+  const renewer: CertificateRenewer = new CertificateRenewer(
     { host: host.host },
     {
       ...deps,
@@ -224,29 +225,29 @@ function makeIdentities(
       client: new HttpsServerClient(deps.choice, { tls }),
       maker: new PkiCertificateMaker({ trustDomain: host.trustDomain }, deps.clock),
       trust,
-      onIdentities: tellKeys,
+      onIdentities: publishKeys,
       onTrust: async () => {
-        tellKeys();
+        publishKeys();
         await writeTrust(stateDir, trust);
       },
     },
   );
-  return keeper;
+  return renewer;
 }
 
-function makePlane(
+function makeConfigApplier(
   config: ControlConfig,
   deps: ControlDeps & { readonly steps: StepGate },
   host: HostState,
-): ConfigPlane {
+): ConfigApplier {
   const { stateDir, slotFirst, slotCapacity } = config;
-  return new ConfigPlane(
+  return new ConfigApplier(
     { host: host.host, slotFirst, slotCapacity },
     {
       ...deps,
       store: new DiskSnapshotStore({ stateDir, build: AGENT_BUILD }, deps),
       compile: loadCompiler,
-      apart: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
+      threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
     },
   );
 }

@@ -11,7 +11,7 @@ export class Awareness {
     return this.#score;
   }
 
-  note(delta: number): void {
+  adjust(delta: number): void {
     this.#score = Math.min(SCORE_MAX, Math.max(0, this.#score + delta));
   }
 

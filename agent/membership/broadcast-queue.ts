@@ -4,11 +4,11 @@ import { type Claim, overrides } from "./claim.ts";
 import { claimBytes } from "./codec.ts";
 
 /** Rides = this * ceil(log10(members + 1)), as memberlist's RetransmitMult. */
-const RIDES_FACTOR = 4;
+const RETRANSMIT_FACTOR = 4;
 
 interface Waiting {
   readonly claim: Claim;
-  rides: number;
+  transmits: number;
 }
 
 export class BroadcastQueue {
@@ -22,7 +22,7 @@ export class BroadcastQueue {
   add(claim: Claim): void {
     const before = this.#waiting.get(claim.name);
     if (before !== undefined && overrides(before.claim, claim)) return;
-    this.#waiting.set(claim.name, { claim, rides: 0 });
+    this.#waiting.set(claim.name, { claim, transmits: 0 });
   }
 
   forget(name: string): void {
@@ -32,28 +32,28 @@ export class BroadcastQueue {
   /** Claims that fit into `bytesMax`, without those of `except` (which the letter has already). */
   take(bytesMax: number, members: number, except?: string): Claim[] {
     if (this.#waiting.size === 0) return [];
-    const ridesMax = RIDES_FACTOR * Math.ceil(Math.log10(members + 1));
-    const taken: Claim[] = [];
+    const transmitsMax = RETRANSMIT_FACTOR * Math.ceil(Math.log10(members + 1));
+    const claims: Claim[] = [];
     let left = bytesMax;
-    for (const waiting of this.#leastTravelled()) {
+    for (const waiting of this.#leastTransmitted()) {
       const bytes = claimBytes(waiting.claim);
       if (bytes > left || waiting.claim.name === except) continue;
       left -= bytes;
-      taken.push(waiting.claim);
-      waiting.rides++;
-      if (waiting.rides >= ridesMax) this.#waiting.delete(waiting.claim.name);
+      claims.push(waiting.claim);
+      waiting.transmits++;
+      if (waiting.transmits >= transmitsMax) this.#waiting.delete(waiting.claim.name);
     }
-    return taken;
+    return claims;
   }
 
   /** In the order of their rides; among equals, of their coming. Rides are few, so this is a sort by counting. */
-  #leastTravelled(): readonly Waiting[] {
-    const byRides: Waiting[][] = [];
+  #leastTransmitted(): readonly Waiting[] {
+    const byTransmits: Waiting[][] = [];
     for (const waiting of this.#waiting.values()) {
-      const same = byRides[waiting.rides];
-      if (same === undefined) byRides[waiting.rides] = [waiting];
+      const same = byTransmits[waiting.transmits];
+      if (same === undefined) byTransmits[waiting.transmits] = [waiting];
       else same.push(waiting);
     }
-    return byRides.flat(); // which passes over holes
+    return byTransmits.flat(); // which passes over holes
   }
 }

@@ -3,13 +3,13 @@ import fc from "fast-check";
 import { STATUSES } from "./claim.ts";
 import {
   claimBytes,
+  decodePacket,
+  encodePacket,
+  type GossipPacket,
   isMemberName,
-  type Letter,
-  letterBytes,
   type Message,
   NAME_BYTES_MAX,
-  readLetter,
-  writeLetter,
+  packetBytes,
 } from "./codec.ts";
 
 const letters = "abcXYZ019._-";
@@ -34,29 +34,29 @@ const message: fc.Arbitrary<Message> = fc.oneof(
   fc.record({ is: fc.constant("ack" as const), nonce, from: name, isLeaving: fc.boolean() }),
   fc.record({ is: fc.constantFrom("gossip" as const, "exchange" as const), from: name }),
 );
-const letter: fc.Arbitrary<Letter> = fc.record({
+const packet: fc.Arbitrary<GossipPacket> = fc.record({
   message,
   claims: fc.array(claim, { maxLength: 20 }),
 });
 
 test("what is written is read back, and takes as many bytes as was reckoned", () => {
   fc.assert(
-    fc.property(letter, (given) => {
-      const bytes = writeLetter(given);
+    fc.property(packet, (given) => {
+      const bytes = encodePacket(given);
       const sizes = given.claims.map(claimBytes);
-      expect(bytes.length).toBe(sizes.reduce((a, b) => a + b, letterBytes(given.message)));
-      expect(readLetter(bytes)).toEqual(given);
+      expect(bytes.length).toBe(sizes.reduce((a, b) => a + b, packetBytes(given.message)));
+      expect(decodePacket(bytes)).toEqual(given);
     }),
   );
 });
 
 test("a letter that is cut short anywhere, or goes on, is none", () => {
   fc.assert(
-    fc.property(letter, (given) => {
-      const bytes = writeLetter(given);
+    fc.property(packet, (given) => {
+      const bytes = encodePacket(given);
       for (let end = 0; end < bytes.length; end++)
-        expect(readLetter(bytes.subarray(0, end))).toBeUndefined();
-      expect(readLetter(Uint8Array.of(...bytes, 0))).toBeUndefined();
+        expect(decodePacket(bytes.subarray(0, end))).toBeUndefined();
+      expect(decodePacket(Uint8Array.of(...bytes, 0))).toBeUndefined();
     }),
     { numRuns: 30 },
   );
@@ -65,8 +65,8 @@ test("a letter that is cut short anywhere, or goes on, is none", () => {
 test("garbage never throws, and what is read of it is a letter that is written the same way", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
-      const read = readLetter(bytes);
-      if (read !== undefined) expect(writeLetter(read)).toEqual(bytes);
+      const read = decodePacket(bytes);
+      if (read !== undefined) expect(encodePacket(read)).toEqual(bytes);
     }),
     { numRuns: 2_000 },
   );
@@ -74,11 +74,11 @@ test("garbage never throws, and what is read of it is a letter that is written t
 
 test("a flipped bit gives another letter or none, never an exception", () => {
   fc.assert(
-    fc.property(letter, fc.nat(), (given, at) => {
-      const bytes = writeLetter(given);
+    fc.property(packet, fc.nat(), (given, at) => {
+      const bytes = encodePacket(given);
       const bit = at % (bytes.length * 8);
       bytes[bit >> 3] = (bytes[bit >> 3] as number) ^ (1 << (bit & 7));
-      expect(readLetter(bytes)).not.toEqual(given);
+      expect(decodePacket(bytes)).not.toEqual(given);
     }),
   );
 });

@@ -41,7 +41,7 @@ export type Message =
       readonly token: Uint8Array;
     };
 
-export interface Letter {
+export interface GossipPacket {
   readonly message: Message;
   readonly claims: readonly Claim[];
 }
@@ -64,7 +64,7 @@ export const isMemberName = (name: string): boolean =>
 export const claimBytes = ({ name, by }: Claim): number => 1 + 4 + 1 + name.length + 1 + by.length;
 
 /** Bytes of a letter without claims. */
-export function letterBytes(message: Message): number {
+export function packetBytes(message: Message): number {
   const nonce = "nonce" in message ? NONCE_BYTES : 0;
   const to = "to" in message ? 1 + message.to.length : 0;
   const leaving = message.is === "ack" ? 1 : 0;
@@ -72,8 +72,8 @@ export function letterBytes(message: Message): number {
   return 1 + nonce + 1 + message.from.length + to + leaving + heartbeats + 2;
 }
 
-export function writeLetter({ message, claims }: Letter): Uint8Array {
-  const size = claims.reduce((sum, claim) => sum + claimBytes(claim), letterBytes(message));
+export function encodePacket({ message, claims }: GossipPacket): Uint8Array {
+  const size = claims.reduce((sum, claim) => sum + claimBytes(claim), packetBytes(message));
   const writer = new Writer(size);
   writer.u8(KINDS.indexOf(message.is));
   if ("nonce" in message) writer.nonce(message.nonce);
@@ -95,7 +95,7 @@ export function writeLetter({ message, claims }: Letter): Uint8Array {
 }
 
 /** Undefined: not a letter of this version. */
-export function readLetter(bytes: Uint8Array): Letter | undefined {
+export function decodePacket(bytes: Uint8Array): GossipPacket | undefined {
   const reader = new Reader(bytes);
   const message = readMessage(reader);
   const count = reader.u16();

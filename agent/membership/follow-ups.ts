@@ -11,53 +11,53 @@ export interface FollowUpsDeps {
   /** A clock that stands still while this member is stalled. Undefined: it has just come back, and has not read its socket yet. */
   awakeMs(): number | undefined;
   after(ms: number, task: () => void): void;
-  look(member: Member): void;
+  verify(member: Member): void;
   ping(member: Member): void;
   pingByStream(member: Member): void;
-  askOthers(member: Member): void;
+  probeIndirectly(member: Member): void;
   /** A held suspicion ran out: this member and its thirds got no answer. */
   onDead(member: Member): void;
 }
 
 /** An unreachable member is asked again this often; in large pools less, so that a sick host is not buried in questions. */
-const RELOOK_MS = 1_000;
-const RELOOK_MS_PER_MEMBER = 2;
+const RETRY_MS = 1_000;
+const RETRY_MS_PER_MEMBER = 2;
 /** For members that never answered this one, in a sparse table. A member that returns announces itself. */
-const RELOOK_MAX_MS = 600_000;
+const RETRY_MAX_MS = 600_000;
 /** The pause grows by at least this for each further unreachable member. So all of them together cost about four questions a second at most. */
-const RELOOK_MS_PER_UNREACHABLE = 250;
+const RETRY_MS_PER_UNREACHABLE = 250;
 /** A suspicion is held this long for each tenfold of DENSE_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
-const HOLD_MS_PER_DECADE = 2_000;
+const SUSPICION_MS_PER_DECADE = 2_000;
 /** A member that refuted its death so recently is flapping, and its next suspicion is held longer. */
 const FLAP_MS = 300_000;
 const FLAP_FACTOR = 4;
 /** Finding a death and spreading it take up to 3 s more, and all callers must know of it within 8 s. */
-const HOLD_MAX_MS = 4_800;
+const SUSPICION_MAX_MS = 4_800;
 /** If thirds have not answered by then, the fault is this member's own. */
-const THIRDS_MAX_MS = 2_500;
-const ASK_AGAIN_MS = 550;
-const THIRDS_TRIES = 4;
+const HELPERS_MAX_MS = 2_500;
+const REPROBE_MS = 550;
+const INDIRECT_TRIES = 4;
 /** Bounds the looks that rumours cause to 512 a second. */
-const LOOKS_AT_ONCE = 64;
-const LOOKS_EVERY_MS = 125;
+const VERIFICATIONS_PER_WINDOW = 64;
+const VERIFICATION_WINDOW_MS = 125;
 
 export class FollowUps {
   readonly #deps: FollowUpsDeps;
-  readonly #held = new Set<Member>();
+  readonly #suspected = new Set<Member>();
   /** Identifies the newest schedule of each unreachable member. */
   readonly #schedules = new Map<Member, object>();
   readonly #rumoured = new Set<Member>();
-  #looks = 0;
+  #verifications = 0;
 
   constructor(deps: FollowUpsDeps) {
     this.#deps = deps;
   }
 
   /** After a look without an answer: asks until the member answers. */
-  lookAgain(member: Member): void {
-    const sharedMs = this.#deps.table.isStranger(member) ? this.#sharedMs(member) : 0;
-    this.#schedule(member, Math.max(sharedMs, member.isGivenUp ? this.#steadyMs : RELOOK_MS));
-    if (this.#deps.table.isLarge) this.#confirm(member, THIRDS_TRIES);
+  scheduleRetries(member: Member): void {
+    const sharedMs = this.#deps.table.isUnknown(member) ? this.#sharedMs(member) : 0;
+    this.#schedule(member, Math.max(sharedMs, member.isGivenUp ? this.#steadyMs : RETRY_MS));
+    if (this.#deps.table.isLarge) this.#confirm(member, INDIRECT_TRIES);
   }
 
   /** The member has answered. */
@@ -68,62 +68,63 @@ export class FollowUps {
   /** The member gave a sign of life: asks it now, if it is unreachable. At most once a second. */
   recheck(member: Member): void {
     const nowMs = this.#deps.nowMs();
-    if (!member.isUnreachable || nowMs - member.probedMs < RELOOK_MS) return;
+    if (!member.isUnreachable || nowMs - member.probedMs < RETRY_MS) return;
     member.probedMs = nowMs;
     this.#deps.ping(member);
     this.#deps.pingByStream(member);
-    this.#schedule(member, RELOOK_MS);
+    this.#schedule(member, RETRY_MS);
   }
 
   /** Checks a rumour, now or as soon as the bound on looks allows. */
   check(member: Member): void {
-    if (this.#looks >= LOOKS_AT_ONCE) {
+    if (this.#verifications >= VERIFICATIONS_PER_WINDOW) {
       this.#rumoured.add(member);
       return;
     }
-    if (this.#looks++ === 0) this.#deps.after(LOOKS_EVERY_MS, () => this.#checkWaiting());
-    if (member.isUnreachable) this.#confirm(member, THIRDS_TRIES);
-    else this.#deps.look(member);
+    if (this.#verifications++ === 0)
+      this.#deps.after(VERIFICATION_WINDOW_MS, () => this.#checkWaiting());
+    if (member.isUnreachable) this.#confirm(member, INDIRECT_TRIES);
+    else this.#deps.verify(member);
   }
 
   /** Holds a suspicion of a member that is known as alive. Any answer ends it. */
-  hold(member: Member): void {
-    const { table, nowMs, awakeMs, after, ping, askOthers, onDead } = this.#deps;
-    if (member.known?.status !== "alive" || this.#held.has(member)) return;
-    this.#held.add(member);
-    member.forgetThirds();
+  suspectLocally(member: Member): void {
+    const { table, nowMs, awakeMs, after, ping, probeIndirectly, onDead } = this.#deps;
+    if (member.known?.status !== "alive" || this.#suspected.has(member)) return;
+    this.#suspected.add(member);
+    member.clearIndirectResults();
     const sinceMs = nowMs();
     const factor = sinceMs - member.returnedMs < FLAP_MS ? FLAP_FACTOR : 1;
     const decades = Math.max(0, Math.log10(table.size / DENSE_POOL_MAX));
-    const holdMs = Math.min(HOLD_MAX_MS, factor * HOLD_MS_PER_DECADE * decades);
+    const suspicionMs = Math.min(SUSPICION_MAX_MS, factor * SUSPICION_MS_PER_DECADE * decades);
     let firstAwakeMs: number | undefined;
     const step = (): void => {
       const atMs = awakeMs();
       firstAwakeMs ??= atMs;
-      const heldMs = atMs === undefined ? Number.NaN : atMs - (firstAwakeMs ?? atMs);
-      const hasAnswered = Math.max(member.heardMs, member.relayedMs) >= sinceMs;
-      const isOver = hasAnswered || member.known?.status !== "alive" || !table.has(member);
-      const isDead = heldMs >= holdMs && member.isUnreachable && member.isMissedByOthers;
-      if (isOver || isDead || (heldMs >= THIRDS_MAX_MS && !member.isMissedByOthers)) {
-        this.#held.delete(member);
+      const elapsedMs = atMs === undefined ? Number.NaN : atMs - (firstAwakeMs ?? atMs);
+      const hasReplied = Math.max(member.repliedMs, member.relayedMs) >= sinceMs;
+      const isOver = hasReplied || member.known?.status !== "alive" || !table.has(member);
+      const isDead = elapsedMs >= suspicionMs && member.isUnreachable && member.isMissedByOthers;
+      if (isOver || isDead || (elapsedMs >= HELPERS_MAX_MS && !member.isMissedByOthers)) {
+        this.#suspected.delete(member);
         if (!isOver && isDead) onDead(member);
         return;
       }
-      this.#deps.look(member);
+      this.#deps.verify(member);
       ping(member);
-      askOthers(member);
-      after(ASK_AGAIN_MS, step);
+      probeIndirectly(member);
+      after(REPROBE_MS, step);
     };
     step();
   }
 
   get #steadyMs(): number {
-    return Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * this.#deps.table.size);
+    return Math.max(RETRY_MS, RETRY_MS_PER_MEMBER * this.#deps.table.size);
   }
 
   /** The pause that keeps all unreachable members within their budget. Members that fell silent together drift apart. */
-  #sharedMs({ place }: Member): number {
-    return RELOOK_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * (1 + place / 2 ** 32);
+  #sharedMs({ ringPosition }: Member): number {
+    return RETRY_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * (1 + ringPosition / 2 ** 32);
   }
 
   /** Replaces the member's schedule. Each pause is twice the last, up to a bound. */
@@ -131,30 +132,30 @@ export class FollowUps {
     const { table, after } = this.#deps;
     const schedule = {};
     this.#schedules.set(member, schedule);
-    const askAfter = (pauseMs: number): void =>
+    const retryAfter = (pauseMs: number): void =>
       after(pauseMs, () => {
         if (this.#schedules.get(member) !== schedule) return;
         if (!member.isUnreachable || !table.has(member)) return void this.#schedules.delete(member);
-        this.#askAgain(member);
-        const aloneMs = table.isSparse && !member.wasHeard ? RELOOK_MAX_MS : this.#steadyMs;
-        askAfter(Math.min(2 * pauseMs, Math.max(aloneMs, this.#sharedMs(member))));
+        this.#retry(member);
+        const aloneMs = table.isSparse && !member.hasReplied ? RETRY_MAX_MS : this.#steadyMs;
+        retryAfter(Math.min(2 * pauseMs, Math.max(aloneMs, this.#sharedMs(member))));
       });
-    askAfter(firstMs);
+    retryAfter(firstMs);
   }
 
-  #askAgain(member: Member): void {
-    const { table, ping, pingByStream, askOthers } = this.#deps;
+  #retry(member: Member): void {
+    const { table, ping, pingByStream, probeIndirectly } = this.#deps;
     ping(member);
     pingByStream(member);
-    if (!member.wasHeard && !(table.isLarge && member.isSilent)) askOthers(member);
+    if (!member.hasReplied && !(table.isLarge && member.isSilent)) probeIndirectly(member);
     // It may have died again right after a refutation. Smaller pools hold too briefly for that: a partition would make a death every second.
-    if (table.size > DENSE_POOL_MAX) this.hold(member);
+    if (table.size > DENSE_POOL_MAX) this.suspectLocally(member);
   }
 
   #checkWaiting(): void {
-    this.#looks = 0;
+    this.#verifications = 0;
     for (const member of this.#rumoured) {
-      if (this.#looks >= LOOKS_AT_ONCE) return;
+      if (this.#verifications >= VERIFICATIONS_PER_WINDOW) return;
       this.#rumoured.delete(member);
       if (this.#deps.table.has(member) && member.known?.status !== "alive") this.check(member);
     }
@@ -163,7 +164,7 @@ export class FollowUps {
   /** A member that never answered this one is lowered only if thirds miss it too (member.ts). */
   #confirm(member: Member, tries: number): void {
     if (tries === 0 || !member.isUnreachable || !member.isGivenUp || member.isSilent) return;
-    this.#deps.askOthers(member);
-    this.#deps.after(ASK_AGAIN_MS, () => this.#confirm(member, tries - 1));
+    this.#deps.probeIndirectly(member);
+    this.#deps.after(REPROBE_MS, () => this.#confirm(member, tries - 1));
   }
 }

@@ -5,9 +5,9 @@ export interface GossipNet {
   /** May be lost. */
   send(to: MemberAddress, datagram: Uint8Array): void;
   /** One question, one answer, on a connection of its own; undefined: none came. */
-  ask(
+  request(
     to: MemberAddress,
-    question: Uint8Array,
-    answer: (bytes: Uint8Array | undefined) => void,
+    payload: Uint8Array,
+    onResponse: (bytes: Uint8Array | undefined) => void,
   ): void;
 }

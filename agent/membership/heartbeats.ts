@@ -8,7 +8,7 @@ import type { Clock } from "../base/clock.ts";
 export const TOKEN_BYTES = 16;
 export const HEARTBEAT_MS = 300;
 /** A neighbour that was silent for a whole period is given so much more. */
-export const SECOND_LOOK_MS = 64;
+export const GRACE_MS = 64;
 /** A timer that is later than this says that this member was away, not the others. */
 const STALL_MS = 150;
 const CLOCK_JUMP_MS = 1_000;
@@ -25,16 +25,16 @@ export interface HeartbeatPlan {
 }
 
 export interface HeartbeatNet {
-  aim(plan: HeartbeatPlan): void;
+  setPlan(plan: HeartbeatPlan): void;
   /** Sends them all, and returns which awaited ones came since the last call: a bit for each. */
-  turn(): number;
+  exchange(): number;
 }
 
 export interface HeartbeatsDeps {
   readonly clock: Clock;
   readonly net: HeartbeatNet;
   /** The first one of a neighbour, or the first after some were missed. */
-  onHeard(name: string): void;
+  onReceived(name: string): void;
   /** The next was due SECOND_LOOK_MS ago at least. */
   onMissed(name: string): void;
   /** The wall clock of this machine was set. */
@@ -51,9 +51,9 @@ export class Heartbeats {
   readonly #deps: HeartbeatsDeps;
   #awaited: readonly Awaited[] = [];
   /** Bits of all, while all are heard; -1: some are not. */
-  #allHeard = -1;
+  #allArrivedMask = -1;
   /** The next turn comes before a whole period is over. */
-  #isSecondLook = false;
+  #isInGrace = false;
   /** When run() is to be called next, on the clock's time. */
   dueMs = Number.POSITIVE_INFINITY;
   #wallAheadMs: number;
@@ -63,7 +63,7 @@ export class Heartbeats {
     this.#wallAheadMs = deps.clock.wallMs() - deps.clock.nowMs();
   }
 
-  follow(plan: HeartbeatPlan): void {
+  update(plan: HeartbeatPlan): void {
     const { clock, net } = this.#deps;
     this.#awaited = plan.awaited.map(
       (one) =>
@@ -72,8 +72,8 @@ export class Heartbeats {
           state: "new",
         },
     );
-    this.#allHeard = -1;
-    net.aim(plan);
+    this.#allArrivedMask = -1;
+    net.setPlan(plan);
     if (plan.sent.length + plan.awaited.length === 0) this.dueMs = Number.POSITIVE_INFINITY;
     // Not sooner than it was due: a neighbour is late only after a whole period.
     else if (this.dueMs === Number.POSITIVE_INFINITY) this.dueMs = clock.nowMs();
@@ -82,11 +82,11 @@ export class Heartbeats {
   /** Several times a second for days: on its usual way it touches little. */
   run(): void {
     const { clock, net } = this.#deps;
-    const came = net.turn();
+    const arrived = net.exchange();
     const nowMs = clock.nowMs();
-    const wasAway = nowMs - this.dueMs > STALL_MS;
-    if (came !== this.#allHeard) this.#judge(came, wasAway);
-    this.dueMs = nowMs + (this.#isSecondLook ? SECOND_LOOK_MS : HEARTBEAT_MS);
+    const wasStalled = nowMs - this.dueMs > STALL_MS;
+    if (arrived !== this.#allArrivedMask) this.#evaluate(arrived, wasStalled);
+    this.dueMs = nowMs + (this.#isInGrace ? GRACE_MS : HEARTBEAT_MS);
     const aheadMs = clock.wallMs() - nowMs;
     if (Math.abs(aheadMs - this.#wallAheadMs) < CLOCK_JUMP_MS) return;
     this.#wallAheadMs = aheadMs;
@@ -94,29 +94,29 @@ export class Heartbeats {
   }
 
   /** After a pause of its own a member cannot tell which heartbeats it missed, and waits for the next. */
-  #judge(came: number, wasAway: boolean): void {
-    const wasPeriod = !this.#isSecondLook && !wasAway;
-    this.#isSecondLook = false;
+  #evaluate(arrived: number, wasStalled: boolean): void {
+    const wasPeriod = !this.#isInGrace && !wasStalled;
+    this.#isInGrace = false;
     this.#awaited.forEach((one, i) => {
-      if ((came & (1 << i)) !== 0) this.#heard(one);
-      else if (one.state === "late") this.#missed(one, wasAway);
+      if ((arrived & (1 << i)) !== 0) this.#received(one);
+      else if (one.state === "late") this.#missed(one, wasStalled);
       else if (one.state === "heard" && wasPeriod) {
         one.state = "late";
-        this.#isSecondLook = true;
+        this.#isInGrace = true;
       }
     });
-    const areHeard = this.#awaited.every(({ state }) => state === "heard");
-    this.#allHeard = areHeard ? (1 << this.#awaited.length) - 1 : -1;
+    const allArrive = this.#awaited.every(({ state }) => state === "heard");
+    this.#allArrivedMask = allArrive ? (1 << this.#awaited.length) - 1 : -1;
   }
 
-  #heard(one: Awaited): void {
+  #received(one: Awaited): void {
     const isNews = one.state === "new" || one.state === "missed";
     one.state = "heard";
-    if (isNews) this.#deps.onHeard(one.name);
+    if (isNews) this.#deps.onReceived(one.name);
   }
 
-  #missed(one: Awaited, wasAway: boolean): void {
-    one.state = wasAway ? "heard" : "missed";
-    if (!wasAway) this.#deps.onMissed(one.name);
+  #missed(one: Awaited, wasStalled: boolean): void {
+    one.state = wasStalled ? "heard" : "missed";
+    if (!wasStalled) this.#deps.onMissed(one.name);
   }
 }

@@ -44,7 +44,7 @@ test("sweeps drop idle records, and keep near contacts and bad news", () => {
 test("a server greets every member of a large pool within 1,000 turns, and a newcomer at the next", () => {
   const roster = rosterOf(5_000);
   const table = tableOf(roster, true, "server");
-  for (let turn = 0; turn < 1_000; turn++)
+  for (let round = 0; round < 1_000; round++)
     for (const member of table.takeUngreeted()) member.probedMs = 0;
   table.replace(roster.changed([{ name: "new", address: "::1", port: 1 }], []));
   expect(table.takeUngreeted().map(({ name }) => name)).toEqual(["new"]);

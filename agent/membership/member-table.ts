@@ -4,7 +4,7 @@
 // the kernel's neighbour table do not grow with the pool (record 85). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "../base/clock.ts";
 import { Member } from "./member.ts";
-import { placeOf } from "./ring-hash.ts";
+import { ringHash } from "./ring-hash.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
 /** Other members. Beyond that a pool is large, and gossips more sparingly (swim.ts, record 87). */
@@ -12,7 +12,7 @@ export const SMALL_POOL_MAX = 32;
 /** Other members. Beyond that an agent's table is sparse. */
 export const DENSE_POOL_MAX = 256;
 /** Distances of the far contacts in the ring, as shares of it. All members use the same, so each is the contact of equally many. */
-const FAR_SHARES = Array.from({ length: 32 }, (_, i) => placeOf(`contact ${i}`) / 2 ** 32);
+const CONTACT_DISTANCES = Array.from({ length: 32 }, (_, i) => ringHash(`contact ${i}`) / 2 ** 32);
 /** On each side. They are greeted, so that they can be accused when the neighbours in between die with them. */
 const NEAR_CONTACTS = 4;
 const NEAR_STEPS_MAX = 64;
@@ -59,7 +59,7 @@ export class MemberTable {
   }
 
   /** A config server among hundreds of members has heard nothing from or of this member. A firewall can make that true of thousands. */
-  isStranger(member: Member): boolean {
+  isUnknown(member: Member): boolean {
     return this.#tracksAll && this.size > DENSE_POOL_MAX && member.known === undefined;
   }
 
@@ -134,23 +134,25 @@ export class MemberTable {
   /** Members to be probed before any other. A server takes more at once, so that it has asked all after 1,000 turns. */
   takeUngreeted(): Member[] {
     const countMax = this.#tracksAll ? this.size / 1_000 : 1;
-    const taken: Member[] = [];
+    const members: Member[] = [];
     for (const member of this.#ungreeted) {
       this.#ungreeted.delete(member);
-      if (taken.push(member) >= countMax) break;
+      if (members.push(member) >= countMax) break;
     }
-    return taken;
+    return members;
   }
 
   /** The next to be probed; undefined: none is reachable. Unreachable members have a schedule of their own. */
   next(): Member | undefined {
-    const count = this.isSparse ? FAR_SHARES.length : this.#ring.length;
+    const count = this.isSparse ? CONTACT_DISTANCES.length : this.#ring.length;
     for (let tries = 0; tries <= count; tries++) {
       if (this.#ringAt >= count) {
         this.#shuffle();
         this.round++;
       }
-      const member = this.isSparse ? this.#far(this.#ringAt++) : this.#ring[this.#ringAt++];
+      const member = this.isSparse
+        ? this.#distantContact(this.#ringAt++)
+        : this.#ring[this.#ringAt++];
       if (member !== undefined && !member.isUnreachable) return member;
     }
     return undefined;
@@ -159,11 +161,11 @@ export class MemberTable {
   /** Up to `count` members that `suit`: at random, or far contacts in turn. */
   sample(count: number, suits: (member: Member) => boolean): Member[] {
     const found: Member[] = [];
-    this.#sampleAt ||= 1 + Math.floor(this.#random.unit() * FAR_SHARES.length);
+    this.#sampleAt ||= 1 + Math.floor(this.#random.unit() * CONTACT_DISTANCES.length);
     // A few tries suffice in a healthy pool, and in a sick one no member suits.
     for (let tries = 0; tries < count * 8 && found.length < count; tries++) {
       const member = this.isSparse
-        ? this.#far(this.#sampleAt++)
+        ? this.#distantContact(this.#sampleAt++)
         : this.#ring[Math.floor(this.#random.unit() * this.#ring.length)];
       if (member !== undefined && suits(member) && !found.includes(member)) found.push(member);
     }
@@ -171,8 +173,8 @@ export class MemberTable {
   }
 
   /** Of a dense table: some other member has neither answered yet nor failed to. */
-  awaitsAnswers(except: Member): boolean {
-    return this.#ring.some((one) => one !== except && !one.wasHeard && !one.isUnreachable);
+  awaitsReplies(except: Member): boolean {
+    return this.#ring.some((one) => one !== except && !one.hasReplied && !one.isUnreachable);
   }
 
   /** To be called every few minutes. A sparse table drops records that hold no bad news and were not used for long. */
@@ -187,11 +189,13 @@ export class MemberTable {
 
   #greetOnce(member: Member): void {
     const wasProbed = member.probedMs > Number.NEGATIVE_INFINITY;
-    if (!wasProbed && !member.wasHeard) this.#ungreeted.add(member);
+    if (!wasProbed && !member.hasReplied) this.#ungreeted.add(member);
   }
 
-  #far(turn: number): Member {
-    return this.#at(Math.floor((FAR_SHARES[turn % FAR_SHARES.length] ?? 0) * this.size));
+  #distantContact(index: number): Member {
+    return this.#at(
+      Math.floor((CONTACT_DISTANCES[index % CONTACT_DISTANCES.length] ?? 0) * this.size),
+    );
   }
 
   /** `step`: from 0, the member after this one, to `size` - 1, the one before. */

@@ -1,7 +1,7 @@
 // This member's record of another one: the pool's claim about it (status, incarnation), and what this member saw itself.
 import type { Status } from "./claim.ts";
 import type { WallReading } from "./pool-clock.ts";
-import { placeOf } from "./ring-hash.ts";
+import { ringHash } from "./ring-hash.ts";
 import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
 
@@ -26,7 +26,7 @@ const NO_ONE: readonly string[] = [];
 export class Member {
   readonly name: string;
   /** In the ring of neighbours. */
-  readonly place: number;
+  readonly ringPosition: number;
   address: string;
   port: number;
   generation: string | undefined;
@@ -34,7 +34,7 @@ export class Member {
   known: { status: Status; incarnation: number; sinceMs: number } | undefined;
   suspicion: Suspicion | undefined;
   /** When it last answered a question of ours. */
-  heardMs = Number.NEGATIVE_INFINITY;
+  repliedMs = Number.NEGATIVE_INFINITY;
   /** When somebody else last said that it answered him. */
   relayedMs = Number.NEGATIVE_INFINITY;
   /** Others that asked it for us in vain. */
@@ -49,7 +49,7 @@ export class Member {
   /** It said so itself, in an answer to us. */
   isLeaving = false;
   /** A look is under way since. */
-  lookSinceMs: number | undefined;
+  verifyingSinceMs: number | undefined;
   /** What its clock said last. */
   wall: WallReading | undefined;
   /** When it last refuted its death. */
@@ -59,14 +59,14 @@ export class Member {
 
   constructor({ name, address, port, generation }: MemberAddress) {
     this.name = name;
-    this.place = placeOf(name);
+    this.ringPosition = ringHash(name);
     this.address = address;
     this.port = port;
     this.generation = generation;
   }
 
-  get wasHeard(): boolean {
-    return this.heardMs > Number.NEGATIVE_INFINITY;
+  get hasReplied(): boolean {
+    return this.repliedMs > Number.NEGATIVE_INFINITY;
   }
 
   /** Gossip alone lowers nobody: what counts is that it does not answer us. A member that never answered us may be behind a firewall.
@@ -76,7 +76,7 @@ export class Member {
   }
 
   get isSilent(): boolean {
-    return this.isUnreachable && (this.wasHeard || (this.isGivenUp && this.isMissedByOthers));
+    return this.isUnreachable && (this.hasReplied || (this.isGivenUp && this.isMissedByOthers));
   }
 
   get isGivenUp(): boolean {
@@ -88,22 +88,22 @@ export class Member {
   }
 
   /** Sets the quorum for the next answers of thirds. It must not change `isDown`: the prober reports a change only after an answer. */
-  askedBy(thirds: number): void {
-    this.#missedByMin = Math.max(1, Math.min(MISSED_BY, thirds));
+  setHelperCount(helpers: number): void {
+    this.#missedByMin = Math.max(1, Math.min(MISSED_BY, helpers));
   }
 
   /** Counts one third's answer. A quorum holds until a third reaches the member. */
-  noteThird(third: string, hasAnswer: boolean): void {
-    if (hasAnswer) {
-      this.forgetThirds();
+  recordIndirectResult(helper: string, wasReached: boolean): void {
+    if (wasReached) {
+      this.clearIndirectResults();
       return;
     }
-    if (this.#missedBy.length < MISSED_BY && !this.#missedBy.includes(third))
-      this.#missedBy = [...this.#missedBy, third];
+    if (this.#missedBy.length < MISSED_BY && !this.#missedBy.includes(helper))
+      this.#missedBy = [...this.#missedBy, helper];
     this.#isMissedByOthers ||= this.#missedBy.length >= this.#missedByMin;
   }
 
-  forgetThirds(): void {
+  clearIndirectResults(): void {
     this.#missedBy = NO_ONE;
     this.#isMissedByOthers = false;
   }
@@ -131,11 +131,11 @@ export class Member {
     if (address === this.address && port === this.port) return false;
     this.address = address;
     this.port = port;
-    this.heardMs = Number.NEGATIVE_INFINITY;
+    this.repliedMs = Number.NEGATIVE_INFINITY;
     this.rttMs = undefined;
     this.isUnreachable = false;
     this.isLeaving = false;
-    this.forgetThirds();
+    this.clearIndirectResults();
     return true;
   }
 }

@@ -5,43 +5,43 @@ import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
 import type { Member } from "./member.ts";
 import type { MemberTable } from "./member-table.ts";
-import { placeOf } from "./ring-hash.ts";
+import { ringHash } from "./ring-hash.ts";
 
 /** This member's end of heartbeats, which another thread may run. */
-export interface HeartbeatSeat {
+export interface HeartbeatEndpoint {
   /** Where heartbeats from an address reach it; undefined: nowhere yet. */
   portFor(address: string): number | undefined;
-  follow(plan: HeartbeatPlan): void;
+  update(plan: HeartbeatPlan): void;
   /** Config servers neither send heartbeats nor expect them. */
   isNeighbour(name: string): boolean;
 }
 
 /** Of a config server: agents watch each other, so it need not ask them as often as without. */
-export const WATCHED_BY_OTHERS: HeartbeatSeat = {
+export const WATCHED_BY_OTHERS: HeartbeatEndpoint = {
   portFor: () => undefined,
-  follow() {},
+  update() {},
   isNeighbour: () => false,
 };
 
 export interface NeighboursDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly table: MemberTable;
-  readonly seat: HeartbeatSeat | undefined;
+  readonly endpoint: HeartbeatEndpoint | undefined;
   randomBytes(count: number): Uint8Array;
-  say(to: Member, message: Message): void;
+  send(to: Member, message: Message): void;
 }
 
 /** How soon a neighbour that sends none is asked for them again; twice as long each time. */
-const ASK_AGAIN_MS = 1_000;
-const ASK_AGAIN_MS_MAX = 64_000;
+const RETRY_MS = 1_000;
+const RETRY_MS_MAX = 64_000;
 
 interface Watched {
   readonly member: Member;
   /** As it was when it was asked. */
   readonly address: string;
   readonly token: Uint8Array;
-  isHeard: boolean;
-  askAtMs: number;
+  isReceiving: boolean;
+  requestAtMs: number;
   pauseMs: number;
 }
 
@@ -76,13 +76,13 @@ export class Neighbours {
     this.#watched = members.map((member, i) => watched[i] ?? this.#watch(member));
     for (const name of this.#wanted.keys())
       if (!members.some((member) => member.name === name)) this.#wanted.delete(name);
-    this.#follow();
+    this.#publishPlan();
   }
 
   /** Its sockets were opened anew: neighbours have to know the ports. */
   reopened(): void {
     this.#watched = this.#watched.map(({ member }) => this.#watch(member));
-    this.#follow();
+    this.#publishPlan();
   }
 
   #watchedAs(member: Member): Watched | undefined {
@@ -92,30 +92,30 @@ export class Neighbours {
   #watch(member: Member): Watched {
     return {
       ...{ member, address: member.address },
-      ...{ token: this.#deps.randomBytes(TOKEN_BYTES), isHeard: false },
-      ...{ askAtMs: this.#deps.clock.nowMs(), pauseMs: ASK_AGAIN_MS },
+      ...{ token: this.#deps.randomBytes(TOKEN_BYTES), isReceiving: false },
+      ...{ requestAtMs: this.#deps.clock.nowMs(), pauseMs: RETRY_MS },
     };
   }
 
   /** The first after this member, and the first before it. */
   #find(): Member[] {
-    const { table, seat } = this.#deps;
-    const own = placeOf(table.self);
+    const { table, endpoint } = this.#deps;
+    const own = ringHash(table.self);
     let [after, before]: (Member | undefined)[] = [];
     let [least, most] = [Number.POSITIVE_INFINITY, Number.NEGATIVE_INFINITY];
     for (const member of table.all()) {
       const status = member.known?.status;
-      const isThere = (status === "alive" || status === "suspect") && !member.isUnreachable;
-      if (!isThere || seat?.isNeighbour(member.name) !== true) continue;
-      const distance = (member.place - own) >>> 0;
+      const isLive = (status === "alive" || status === "suspect") && !member.isUnreachable;
+      if (!isLive || endpoint?.isNeighbour(member.name) !== true) continue;
+      const distance = (member.ringPosition - own) >>> 0;
       if (distance < least) [after, least] = [member, distance];
       if (distance > most) [before, most] = [member, distance];
     }
     return [...new Set([after, before])].filter((one) => one !== undefined);
   }
 
-  #follow(): void {
-    this.#deps.seat?.follow({
+  #publishPlan(): void {
+    this.#deps.endpoint?.update({
       sent: [...this.#wanted.values()].flatMap(({ from, port, token }) => {
         const address = this.#deps.table.get(from)?.address;
         return address === undefined ? [] : [{ address, port, token }];
@@ -128,22 +128,22 @@ export class Neighbours {
   requested(message: Wanted): void {
     if (!this.#watched.some(({ member }) => member.name === message.from)) return;
     this.#wanted.set(message.from, message);
-    this.#follow();
+    this.#publishPlan();
   }
 
-  heard(name: string): void {
+  received(name: string): void {
     const one = this.#of(name);
     if (one === undefined) return;
-    one.isHeard = true;
-    one.pauseMs = ASK_AGAIN_MS;
+    one.isReceiving = true;
+    one.pauseMs = RETRY_MS;
   }
 
   /** Returns the member whose heartbeats ended. */
   missed(name: string): Member | undefined {
     const one = this.#of(name);
     if (one === undefined) return undefined;
-    one.isHeard = false;
-    one.askAtMs = this.#deps.clock.nowMs();
+    one.isReceiving = false;
+    one.requestAtMs = this.#deps.clock.nowMs();
     return one.member;
   }
 
@@ -152,29 +152,29 @@ export class Neighbours {
   }
 
   /** To be called often: asks those that send none. */
-  ask(): void {
-    const { clock, seat, table, say } = this.#deps;
-    if (seat === undefined) return;
+  requestMissing(): void {
+    const { clock, endpoint, table, send } = this.#deps;
+    if (endpoint === undefined) return;
     if (this.#isStale) this.#refresh();
     const nowMs = clock.nowMs();
     for (const one of this.#watched) {
-      const port = seat.portFor(one.member.address);
-      if (one.isHeard || port === undefined || nowMs < one.askAtMs) continue;
-      one.askAtMs = nowMs + one.pauseMs;
-      one.pauseMs = Math.min(2 * one.pauseMs, ASK_AGAIN_MS_MAX);
+      const port = endpoint.portFor(one.member.address);
+      if (one.isReceiving || port === undefined || nowMs < one.requestAtMs) continue;
+      one.requestAtMs = nowMs + one.pauseMs;
+      one.pauseMs = Math.min(2 * one.pauseMs, RETRY_MS_MAX);
       const { member, token } = one;
-      say(member, { is: "heartbeats_wanted", from: table.self, to: member.name, port, token });
+      send(member, { is: "heartbeats_wanted", from: table.self, to: member.name, port, token });
     }
   }
 
   /** Whether this member may leave it to neighbours to find out who dies. */
   get areWatched(): boolean {
-    return this.#deps.seat !== undefined;
+    return this.#deps.endpoint !== undefined;
   }
 
   /** One that is to be pinged instead, each in its turn; undefined: heartbeats of all come. */
   get nextSilent(): Member | undefined {
-    const silent = this.#watched.filter(({ isHeard }) => !isHeard);
+    const silent = this.#watched.filter(({ isReceiving }) => !isReceiving);
     return silent[this.#silentAt++ % Math.max(1, silent.length)]?.member;
   }
 }

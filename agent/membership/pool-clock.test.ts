@@ -11,14 +11,14 @@ function poolClock(ownMs: number, others: readonly number[]) {
   let offMs = ownMs;
   const own = { nowMs: () => clock.nowMs(), wallMs: () => clock.wallMs() + offMs };
   const pool = new PoolClock(own);
-  const hear = () =>
+  const receive = () =>
     others.forEach((ms, i) => {
-      pool.note(`vm-${i}`, { wallMs: clock.wallMs() + ms, atMs: clock.nowMs() });
+      pool.record(`vm-${i}`, { wallMs: clock.wallMs() + ms, atMs: clock.nowMs() });
     });
-  hear();
+  receive();
   return {
     pool,
-    hear,
+    receive,
     clock,
     set: (ms: number) => {
       offMs = ms;
@@ -42,19 +42,19 @@ test("neither one wrong clock, nor half of them, nor wrong ones that disagree ta
 });
 
 test("a clock that is set right is right with the next answer, and one close to the limit does not flap", () => {
-  const { pool, hear, set } = poolClock(-10 * MINUTE, [0, 0, 0]);
+  const { pool, receive, set } = poolClock(-10 * MINUTE, [0, 0, 0]);
   set(-CLOCK_OFF_MS + 5_000);
-  hear();
+  receive();
   expect(pool.isOff).toBe(true);
   set(0);
-  hear();
+  receive();
   expect(pool.isOff).toBe(false);
 });
 
 test("what members said that are gone counts no more", () => {
   const { pool, clock } = poolClock(0, [10 * MINUTE, 10 * MINUTE, 10 * MINUTE]);
   clock.pass(6 * MINUTE);
-  pool.note("vm-9", { wallMs: clock.wallMs(), atMs: clock.nowMs() });
+  pool.record("vm-9", { wallMs: clock.wallMs(), atMs: clock.nowMs() });
   expect([pool.isOff, Math.abs(pool.aheadMs) < 1_000]).toEqual([false, true]);
 });
 

@@ -6,7 +6,7 @@ import { type Claim, INCARNATION_MAX } from "./claim.ts";
 
 const READINGS_MAX = 32;
 /** While there is no news a member asks another one every ten seconds. */
-const READING_KEPT_MS = 300_000;
+const READING_TTL_MS = 300_000;
 /** As a claim about nobody: members of earlier versions pass over it. No host can have this name. */
 const CLOCK_NAME = "_clock";
 
@@ -40,12 +40,12 @@ export class PoolClock {
   }
 
   /** What the member answered just now, asked in its turn. */
-  note(name: string, reading: WallReading): void {
+  record(name: string, reading: WallReading): void {
     const { atMs: nowMs } = reading;
     this.#readings.delete(name);
     this.#readings.set(name, reading);
     for (const [oldest, { atMs }] of this.#readings) {
-      if (this.#readings.size <= READINGS_MAX && nowMs - atMs < READING_KEPT_MS) break;
+      if (this.#readings.size <= READINGS_MAX && nowMs - atMs < READING_TTL_MS) break;
       this.#readings.delete(oldest);
     }
     const limitMs = this.#isOff ? CLOCK_RIGHT_MS : CLOCK_OFF_MS;

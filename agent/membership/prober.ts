@@ -9,7 +9,7 @@ import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Awareness } from "./awareness.ts";
 import { type Message, NONCE_BYTES } from "./codec.ts";
 import { FollowUps } from "./follow-ups.ts";
-import { SECOND_LOOK_MS } from "./heartbeats.ts";
+import { GRACE_MS } from "./heartbeats.ts";
 import type { Member } from "./member.ts";
 import type { MemberTable } from "./member-table.ts";
 import type { Neighbours } from "./neighbours.ts";
@@ -33,27 +33,27 @@ const TOGETHER_MS = 50;
 const INDIRECT_MS = 150;
 const INDIRECT_MEMBERS = 3;
 /** A look: a ping each step, a stream at the second; long enough for lost packets, short enough that traffic leaves in time. */
-export const LOOK_MS = 500;
-const LOOK_STEP_MS = 125;
+export const VERIFY_MS = 500;
+const VERIFY_STEP_MS = 125;
 /** How many times longer a member that is not well itself looks: it counts its own absence already. */
-const LOOK_FACTOR_MAX = 2;
+const VERIFY_FACTOR_MAX = 2;
 /** A timer that is later than this says that we were away. */
 const STALL_MS = 150;
-const ASKED_FOR_MS = 3_000;
-const ASKED_MAX = 8_192;
+const PENDING_TTL_MS = 3_000;
+const PENDING_MAX = 8_192;
 const RELAYS_MAX = 256;
 
-interface Asked {
+interface PendingPing {
   readonly member: Member;
   readonly sentMs: number;
   /** Whom to tell. */
   readonly relay: { readonly by: Member; readonly nonce: number } | undefined;
   /** What is due unless it is answered. */
-  patience: Timer | undefined;
+  timeout: Timer | undefined;
   /** The nonce was told to this third, which is to look for us. It answers for nobody but itself. */
-  readonly third: Member | undefined;
+  readonly helper: Member | undefined;
   /** It was the member's turn; otherwise it was asked because of what others say of it. */
-  isInTurn: boolean;
+  isScheduled: boolean;
 }
 
 export interface ProberDeps {
@@ -62,11 +62,11 @@ export interface ProberDeps {
   readonly table: MemberTable;
   readonly awareness: Awareness;
   /** Whose heartbeats tell most of it. */
-  readonly neighbours: Pick<Neighbours, "ask" | "areWatched" | "nextSilent">;
+  readonly neighbours: Pick<Neighbours, "requestMissing" | "areWatched" | "nextSilent">;
   randomBytes(count: number): Uint8Array;
-  say(to: Member, message: Message): void;
+  send(to: Member, message: Message): void;
   /** The same by stream; the answer comes as any other. */
-  sayByStream(to: Member, message: Message): void;
+  sendByStream(to: Member, message: Message): void;
   /** Neither we nor others got an answer, or a look of ours ended without. */
   onSilent(member: Member): void;
   /** isUnreachable or isLeaving changed, or it was heard for the first time. */
@@ -78,29 +78,29 @@ export interface ProberDeps {
 export class Prober {
   readonly followUps: FollowUps;
   readonly #deps: ProberDeps;
-  readonly #asked = new Map<number, Asked>();
+  readonly #pending = new Map<number, PendingPing>();
   #relays = 0;
   #isStopped = false;
   #newsMs = Number.NEGATIVE_INFINITY;
   #next: { readonly timer: Timer; readonly isCalm: boolean } | undefined;
-  #askedInTurnMs = Number.NEGATIVE_INFINITY;
+  #scheduledProbeMs = Number.NEGATIVE_INFINITY;
   /** When this member was last found to have been away, and for how long in all. */
-  #awayMs = Number.NEGATIVE_INFINITY;
-  #awayForMs = 0;
+  #stallEndMs = Number.NEGATIVE_INFINITY;
+  #stalledMs = 0;
   /** When an asked third last said anything: our own network works then. */
-  #thirdHeardMs = Number.NEGATIVE_INFINITY;
+  #helperRepliedMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: ProberDeps) {
     this.#deps = deps;
     this.followUps = new FollowUps({
       table: deps.table,
       nowMs: () => this.#now,
-      awakeMs: () => (this.#isJustBack ? undefined : this.#now - this.#awayForMs),
+      awakeMs: () => (this.#hasJustResumed ? undefined : this.#now - this.#stalledMs),
       after: (ms, task) => this.#after(ms, task),
-      look: (member) => this.look(member),
+      verify: (member) => this.verify(member),
       ping: (member) => this.#ping(member),
       pingByStream: (member) => this.#pingByStream(member),
-      askOthers: (member) => this.#askOthers(member),
+      probeIndirectly: (member) => this.#probeIndirectly(member),
       onDead: deps.onDead,
     });
   }
@@ -131,9 +131,9 @@ export class Prober {
     if (member.isUnreachable) return;
     const nowMs = this.#now;
     member.probedMs = nowMs;
-    this.look(member, Math.max(nowMs - SECOND_LOOK_MS, member.heardMs + 1));
-    this.#askOthers(member);
-    this.#after(this.#timeoutOf(member), () => this.#judge(member, nowMs));
+    this.verify(member, Math.max(nowMs - GRACE_MS, member.repliedMs + 1));
+    this.#probeIndirectly(member);
+    this.#after(this.#timeoutOf(member), () => this.#evaluate(member, nowMs));
   }
 
   stop(): void {
@@ -141,55 +141,57 @@ export class Prober {
   }
 
   /** Starts a look, unless one is under way or its result is known. `sinceMs`: of a ping that nobody answered so far. */
-  look(member: Member, sinceMs = this.#now): void {
-    if (member.lookSinceMs !== undefined || member.isUnreachable) return;
-    member.lookSinceMs = sinceMs;
-    this.#lookOn(member, { sinceMs, awayForMs: this.#awayForMs }, 0);
+  verify(member: Member, sinceMs = this.#now): void {
+    if (member.verifyingSinceMs !== undefined || member.isUnreachable) return;
+    member.verifyingSinceMs = sinceMs;
+    this.#verifyStep(member, { sinceMs, stalledMs: this.#stalledMs }, 0);
   }
 
   /** Which question of ours it answers; undefined: none. A member decides when it is asked in its turn as little as any other; a look
    *  follows what others say of it. */
-  answered(nonce: number, from: Member, isLeaving: boolean): "in_turn" | "look" | undefined {
-    const asked = this.#asked.get(nonce);
-    if (asked === undefined || asked.member !== from || asked.third !== undefined) return undefined;
+  onAck(nonce: number, from: Member, isLeaving: boolean): "in_turn" | "look" | undefined {
+    const pending = this.#pending.get(nonce);
+    if (pending === undefined || pending.member !== from || pending.helper !== undefined)
+      return undefined;
     this.#forget(nonce);
-    if (asked.patience !== undefined) {
-      asked.patience.cancel();
-      this.#deps.awareness.note(-1);
+    if (pending.timeout !== undefined) {
+      pending.timeout.cancel();
+      this.#deps.awareness.adjust(-1);
     }
-    if (asked.relay !== undefined) {
-      const { by, nonce } = asked.relay;
-      this.#deps.say(by, { is: "relayed", nonce, from: this.#deps.table.self, to: from.name });
+    if (pending.relay !== undefined) {
+      const { by, nonce } = pending.relay;
+      this.#deps.send(by, { is: "relayed", nonce, from: this.#deps.table.self, to: from.name });
     }
-    this.#heard(from, this.#now - asked.sentMs, isLeaving);
-    return asked.isInTurn ? "in_turn" : "look";
+    this.#recordReply(from, this.#now - pending.sentMs, isLeaving);
+    return pending.isScheduled ? "in_turn" : "look";
   }
 
   /** A third got an answer, or none, for a question of ours. */
-  thirdAnswered(nonce: number, third: Member, to: Member, hasAnswer: boolean): void {
-    const asked = this.#asked.get(nonce);
-    if (asked?.member !== to || asked.third !== third) return;
+  onIndirectResult(nonce: number, helper: Member, to: Member, wasReached: boolean): void {
+    const pending = this.#pending.get(nonce);
+    if (pending?.member !== to || pending.helper !== helper) return;
     this.#forget(nonce);
-    this.#thirdHeardMs = this.#now;
+    this.#helperRepliedMs = this.#now;
     const wasSilent = to.isSilent;
-    if (hasAnswer) to.relayedMs = this.#now;
-    to.noteThird(third.name, hasAnswer);
+    if (wasReached) to.relayedMs = this.#now;
+    to.recordIndirectResult(helper.name, wasReached);
     if (to.isSilent !== wasSilent) this.#deps.onSeen(to);
   }
 
   /** Somebody asks us to ask. */
-  askFor(by: Member, to: Member, nonce: number): void {
-    const { table, say } = this.#deps;
-    const tellMiss = (): void => say(by, { is: "no_answer", nonce, from: table.self, to: to.name });
+  probeFor(by: Member, to: Member, nonce: number): void {
+    const { table, send } = this.#deps;
+    const reportMiss = (): void =>
+      send(by, { is: "no_answer", nonce, from: table.self, to: to.name });
     // Thousands may ask at once after a death, and this member has looked already.
-    if (table.isLarge && to.isUnreachable && to.isGivenUp) tellMiss();
+    if (table.isLarge && to.isUnreachable && to.isGivenUp) reportMiss();
     else if (this.#relays < RELAYS_MAX) {
       this.#relays++;
       const sentMs = this.#now;
       this.#ping(to, { by, nonce });
       this.#after(this.#timeoutOf(to), () => {
         this.#relays--;
-        if (to.heardMs < sentMs) tellMiss();
+        if (to.repliedMs < sentMs) reportMiss();
       });
     }
   }
@@ -198,13 +200,13 @@ export class Prober {
     this.#sweep();
     const { table, neighbours } = this.#deps;
     const nowMs = this.#now;
-    neighbours.ask();
+    neighbours.requestMissing();
     const isQuiet = nowMs - this.#newsMs > CALM_AFTER_MS;
     const isCalm = neighbours.areWatched && table.round > 0 && isQuiet;
     const silent = isCalm ? neighbours.nextSilent : undefined;
     const greeted = table.takeUngreeted();
     for (const member of greeted) this.#probe(member);
-    if (greeted.length === 0) this.#probeInTurnOr(silent);
+    if (greeted.length === 0) this.#probeScheduledOr(silent);
     const everyMs =
       table.round === 0 || greeted.length > 0
         ? GREET_EVERY_MS
@@ -216,106 +218,106 @@ export class Prober {
     this.#next = { timer, isCalm: isResting };
   }
 
-  #probeInTurnOr(silent: Member | undefined): void {
+  #probeScheduledOr(silent: Member | undefined): void {
     const nowMs = this.#now;
-    const isInTurn = silent === undefined || nowMs - this.#askedInTurnMs >= CALM_EVERY_MS;
-    const member = isInTurn ? this.#deps.table.next() : silent;
-    if (isInTurn) this.#askedInTurnMs = nowMs;
+    const isScheduled = silent === undefined || nowMs - this.#scheduledProbeMs >= CALM_EVERY_MS;
+    const member = isScheduled ? this.#deps.table.next() : silent;
+    if (isScheduled) this.#scheduledProbeMs = nowMs;
     if (member !== undefined) this.#probe(member);
   }
 
   #probe(member: Member): void {
     const sentMs = this.#now;
     member.probedMs = sentMs;
-    const asked = this.#asked.get(this.#ping(member));
+    const pending = this.#pending.get(this.#ping(member));
     const timeoutMs = this.#timeoutOf(member);
-    const patience = this.#after(timeoutMs, () => {
-      if (asked !== undefined) asked.patience = undefined;
-      if (member.heardMs >= sentMs) this.#deps.awareness.note(-1);
-      else if (this.#deps.table.isStranger(member)) this.#putOff(member);
-      else if (this.#awayMs >= sentMs) this.#probeAnew(member, sentMs);
+    const timeout = this.#after(timeoutMs, () => {
+      if (pending !== undefined) pending.timeout = undefined;
+      if (member.repliedMs >= sentMs) this.#deps.awareness.adjust(-1);
+      else if (this.#deps.table.isUnknown(member)) this.#defer(member);
+      else if (this.#stallEndMs >= sentMs) this.#probeAnew(member, sentMs);
       else this.#probeByOthers(member, { sentMs, timeoutMs });
     });
-    if (asked === undefined) return;
-    asked.patience = patience;
-    asked.isInTurn = true;
+    if (pending === undefined) return;
+    pending.timeout = timeout;
+    pending.isScheduled = true;
   }
 
   /** A look at a stranger could neither accuse nor lower it. So its further questions share the budget of unreachable members. */
-  #putOff(member: Member): void {
+  #defer(member: Member): void {
     member.isUnreachable = true;
-    this.followUps.lookAgain(member);
+    this.followUps.scheduleRetries(member);
   }
 
   #probeByOthers(
     member: Member,
     { sentMs, timeoutMs }: { sentMs: number; timeoutMs: number },
   ): void {
-    this.look(member, sentMs);
-    this.#askOthers(member);
-    this.#after(Math.max(INDIRECT_MS, timeoutMs), () => this.#judge(member, sentMs));
+    this.verify(member, sentMs);
+    this.#probeIndirectly(member);
+    this.#after(Math.max(INDIRECT_MS, timeoutMs), () => this.#evaluate(member, sentMs));
   }
 
   /** Each third has a nonce of its own, so that none can answer for the member, or for another third. */
-  #askOthers(member: Member): void {
+  #probeIndirectly(member: Member): void {
     const { table } = this.#deps;
     const { self: from, isSparse } = table;
     // Contacts shift with the member list, so a sparse table cannot wait until it has heard them.
     const suits = (one: Member) =>
-      one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.wasHeard);
-    const thirds = table.sample(INDIRECT_MEMBERS, suits);
+      one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.hasReplied);
+    const helpers = table.sample(INDIRECT_MEMBERS, suits);
     // A young member finds few thirds, because it has heard few. It must wait for a second witness.
-    const awaitsMore = thirds.length < INDIRECT_MEMBERS && table.awaitsAnswers(member);
-    member.askedBy(awaitsMore ? INDIRECT_MEMBERS : thirds.length);
-    for (const third of thirds) {
-      const nonce = this.#nonceFor(member, { third });
-      this.#deps.say(third, { is: "ping_for_me", nonce, from, to: member.name });
+    const awaitsMore = helpers.length < INDIRECT_MEMBERS && table.awaitsReplies(member);
+    member.setHelperCount(awaitsMore ? INDIRECT_MEMBERS : helpers.length);
+    for (const helper of helpers) {
+      const nonce = this.#nonceFor(member, { helper });
+      this.#deps.send(helper, { is: "ping_for_me", nonce, from, to: member.name });
     }
   }
 
-  #judge(member: Member, sentMs: number): void {
+  #evaluate(member: Member, sentMs: number): void {
     const { awareness } = this.#deps;
-    if (member.heardMs >= sentMs) awareness.note(-1);
-    else if (this.#awayMs >= sentMs) this.#probeAnew(member, sentMs);
+    if (member.repliedMs >= sentMs) awareness.adjust(-1);
+    else if (this.#stallEndMs >= sentMs) this.#probeAnew(member, sentMs);
     else if (member.relayedMs < sentMs) {
-      if (this.#thirdHeardMs < sentMs) awareness.note(1);
+      if (this.#helperRepliedMs < sentMs) awareness.adjust(1);
       this.#deps.onSilent(member);
     }
   }
 
   /** Unless its turn came again meanwhile. */
   #probeAnew(member: Member, sentMs: number): void {
-    this.look(member);
+    this.verify(member);
     if (member.probedMs === sentMs) this.#probe(member);
   }
 
   /** `since`: the first question, and how long this member had been away by then. */
-  #lookOn(member: Member, since: { sinceMs: number; awayForMs: number }, step: number): void {
-    if (member.heardMs >= since.sinceMs) {
-      member.lookSinceMs = undefined;
+  #verifyStep(member: Member, since: { sinceMs: number; stalledMs: number }, step: number): void {
+    if (member.repliedMs >= since.sinceMs) {
+      member.verifyingSinceMs = undefined;
       return;
     }
-    const factor = Math.min(this.#deps.awareness.scale(1), LOOK_FACTOR_MAX);
-    const patienceMs = factor * LOOK_MS + 2 * (member.rttMs ?? 0);
-    const awakeMs = this.#now - since.sinceMs - (this.#awayForMs - since.awayForMs);
-    if (awakeMs >= patienceMs && !this.#isJustBack) {
-      member.lookSinceMs = undefined;
+    const factor = Math.min(this.#deps.awareness.scale(1), VERIFY_FACTOR_MAX);
+    const limitMs = factor * VERIFY_MS + 2 * (member.rttMs ?? 0);
+    const awakeMs = this.#now - since.sinceMs - (this.#stalledMs - since.stalledMs);
+    if (awakeMs >= limitMs && !this.#hasJustResumed) {
+      member.verifyingSinceMs = undefined;
       member.isUnreachable = true;
       this.#deps.onSeen(member);
       // Whoever looked because somebody else suspects it confirms that; one that others reach is not accused.
       if (member.suspicion !== undefined) this.#deps.onSilent(member);
-      this.followUps.lookAgain(member);
+      this.followUps.scheduleRetries(member);
       return;
     }
     this.#ping(member);
     if (step === 1) this.#pingByStream(member);
-    this.#after(LOOK_STEP_MS, () => this.#lookOn(member, since, step + 1));
+    this.#after(VERIFY_STEP_MS, () => this.#verifyStep(member, since, step + 1));
   }
 
-  #heard(member: Member, rttMs: number, isLeaving: boolean): void {
-    const isNews = !member.wasHeard || member.isUnreachable || member.isLeaving !== isLeaving;
+  #recordReply(member: Member, rttMs: number, isLeaving: boolean): void {
+    const isNews = !member.hasReplied || member.isUnreachable || member.isLeaving !== isLeaving;
     member.rttMs = this.#smoothed(member, rttMs);
-    member.heardMs = this.#now;
+    member.repliedMs = this.#now;
     member.isUnreachable = false;
     this.followUps.reached(member);
     member.isLeaving = isLeaving;
@@ -325,38 +327,41 @@ export class Prober {
   /** Down at once, up slowly, and once for answers that come together: what answers late was mostly busy or stopped, and must not be
    *  waited for as if it were far away. */
   #smoothed(member: Member, rttMs: number): number {
-    const { rttMs: before, heardMs } = member;
+    const { rttMs: before, repliedMs } = member;
     if (before === undefined) return rttMs;
     if (rttMs < before) return (before + rttMs) / 2;
-    if (this.#now - heardMs < TOGETHER_MS) return before;
+    if (this.#now - repliedMs < TOGETHER_MS) return before;
     return before + (Math.min(rttMs, this.#timeoutOf(member)) - before) / 8;
   }
 
-  #ping(member: Member, relay?: Asked["relay"]): number {
-    const message = this.#question(member, relay);
-    this.#deps.say(member, message);
+  #ping(member: Member, relay?: PendingPing["relay"]): number {
+    const message = this.#pingMessage(member, relay);
+    this.#deps.send(member, message);
     return message.nonce;
   }
 
   #pingByStream(member: Member): void {
-    this.#deps.sayByStream(member, this.#question(member, undefined));
+    this.#deps.sendByStream(member, this.#pingMessage(member, undefined));
   }
 
-  #question(member: Member, relay: Asked["relay"]): Extract<Message, { is: "ping" }> {
+  #pingMessage(member: Member, relay: PendingPing["relay"]): Extract<Message, { is: "ping" }> {
     const nonce = this.#nonceFor(member, { relay });
     return { is: "ping", nonce, from: this.#deps.table.self, to: member.name };
   }
 
-  #nonceFor(member: Member, { relay, third }: Partial<Pick<Asked, "relay" | "third">>): number {
-    if (this.#asked.size >= ASKED_MAX) this.#forgetOldest();
+  #nonceFor(
+    member: Member,
+    { relay, helper }: Partial<Pick<PendingPing, "relay" | "helper">>,
+  ): number {
+    if (this.#pending.size >= PENDING_MAX) this.#forgetOldest();
     const nonce = nonceOf(this.#deps.randomBytes(NONCE_BYTES));
-    this.#asked.set(nonce, {
+    this.#pending.set(nonce, {
       member,
       sentMs: this.#now,
       relay,
-      third,
-      patience: undefined,
-      isInTurn: false,
+      helper,
+      timeout: undefined,
+      isScheduled: false,
     });
     return nonce;
   }
@@ -370,25 +375,25 @@ export class Prober {
   }
 
   #sweep(): void {
-    const overdueMs = this.#now - ASKED_FOR_MS;
-    for (const [nonce, { sentMs }] of this.#asked) {
+    const overdueMs = this.#now - PENDING_TTL_MS;
+    for (const [nonce, { sentMs }] of this.#pending) {
       if (sentMs > overdueMs) break;
       this.#forget(nonce);
     }
   }
   #forgetOldest(): void {
-    for (const nonce of this.#asked.keys()) {
+    for (const nonce of this.#pending.keys()) {
       this.#forget(nonce);
       return;
     }
   }
   #forget(nonce: number): void {
-    this.#asked.delete(nonce);
+    this.#pending.delete(nonce);
   }
 
   /** It has not read yet what waits in its socket. */
-  get #isJustBack(): boolean {
-    return this.#now - this.#awayMs < LOOK_STEP_MS;
+  get #hasJustResumed(): boolean {
+    return this.#now - this.#stallEndMs < VERIFY_STEP_MS;
   }
 
   get #now(): number {
@@ -401,10 +406,10 @@ export class Prober {
       if (this.#isStopped) return;
       const nowMs = this.#now;
       if (nowMs - dueMs > STALL_MS) {
-        if (nowMs - this.#awayMs > STALL_MS) this.#deps.awareness.note(1);
+        if (nowMs - this.#stallEndMs > STALL_MS) this.#deps.awareness.adjust(1);
         // Timers run in the order they were due: what an earlier one counted is not counted again.
-        this.#awayForMs += nowMs - Math.max(dueMs, this.#awayMs);
-        this.#awayMs = nowMs;
+        this.#stalledMs += nowMs - Math.max(dueMs, this.#stallEndMs);
+        this.#stallEndMs = nowMs;
       }
       task();
     };

@@ -1,5 +1,5 @@
 /** Where a member stands in the ring of neighbours (neighbours.ts): FNV-1a of its name, and a last mix, since names differ by their last digit. */
-export function placeOf(name: string): number {
+export function ringHash(name: string): number {
   let hash = 0x811c9dc5;
   for (let i = 0; i < name.length; i++) hash = Math.imul(hash ^ name.charCodeAt(i), 0x0100_0193);
   hash = Math.imul(hash ^ (hash >>> 16), 0x85eb_ca6b);

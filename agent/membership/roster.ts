@@ -1,7 +1,7 @@
 // The server's member list, sorted by place in the ring. It is immutable and holds no state of any member, so the members of a simulated
 // pool share one. A lookup is a binary search, so a roster needs no index.
 import { isMemberName } from "./codec.ts";
-import { placeOf } from "./ring-hash.ts";
+import { ringHash } from "./ring-hash.ts";
 
 /** As the server tells it: names and addresses never come from gossip. */
 export interface MemberAddress {
@@ -13,7 +13,7 @@ export interface MemberAddress {
 }
 
 interface Entry extends MemberAddress {
-  readonly place: number;
+  readonly ringPosition: number;
 }
 
 export class Roster {
@@ -26,7 +26,9 @@ export class Roster {
   /** Of two members with one name the last counts. A name that no letter can carry is left out. */
   static of(members: readonly MemberAddress[]): Roster {
     const unique = new Map(members.filter(isNamed).map((member) => [member.name, entryOf(member)]));
-    return new Roster([...unique.values()].sort((a, b) => (isBefore(a, b.place, b.name) ? -1 : 1)));
+    return new Roster(
+      [...unique.values()].sort((a, b) => (isBefore(a, b.ringPosition, b.name) ? -1 : 1)),
+    );
   }
 
   get size(): number {
@@ -61,19 +63,19 @@ export class Roster {
 const isNamed = ({ name }: MemberAddress): boolean => isMemberName(name);
 
 function entryOf({ name, address, port, generation }: MemberAddress): Entry {
-  return { name, address, port, generation, place: placeOf(name) };
+  return { name, address, port, generation, ringPosition: ringHash(name) };
 }
 
-const isBefore = (entry: Entry, place: number, name: string): boolean =>
-  entry.place < place || (entry.place === place && entry.name < name);
+const isBefore = (entry: Entry, ringPosition: number, name: string): boolean =>
+  entry.ringPosition < ringPosition || (entry.ringPosition === ringPosition && entry.name < name);
 
 function search(entries: readonly Entry[], name: string): number {
-  const place = placeOf(name);
+  const ringPosition = ringHash(name);
   let low = 0;
   let high = entries.length;
   while (low < high) {
     const middle = (low + high) >> 1;
-    if (isBefore(entries[middle] as Entry, place, name)) low = middle + 1;
+    if (isBefore(entries[middle] as Entry, ringPosition, name)) low = middle + 1;
     else high = middle;
   }
   return low;

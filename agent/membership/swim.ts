@@ -16,19 +16,19 @@ import { type Claim, INCARNATION_MAX, overrides, type Status } from "./claim.ts"
 import {
   claimBytes,
   DATAGRAM_BYTES_MAX,
-  type Letter,
-  letterBytes,
+  decodePacket,
+  encodePacket,
+  type GossipPacket,
   type Message,
-  readLetter,
-  writeLetter,
+  packetBytes,
 } from "./codec.ts";
 import type { GossipNet } from "./gossip-net.ts";
 import { type Keyring, SEAL_BYTES } from "./keyring.ts";
 import type { Member, MemberView } from "./member.ts";
 import { DENSE_POOL_MAX, MemberTable, type TableConfig } from "./member-table.ts";
-import { type HeartbeatSeat, Neighbours } from "./neighbours.ts";
+import { type HeartbeatEndpoint, Neighbours } from "./neighbours.ts";
 import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
-import { LOOK_MS, PROBE_EVERY_MS, Prober } from "./prober.ts";
+import { PROBE_EVERY_MS, Prober, VERIFY_MS } from "./prober.ts";
 import type { Roster } from "./roster.ts";
 import { CONFIRMATIONS_WANTED, Suspicion } from "./suspicion.ts";
 
@@ -40,7 +40,7 @@ export interface SwimDeps {
   readonly keyring: Keyring;
   readonly net: GossipNet;
   /** Undefined: this member neither sends heartbeats nor expects any. */
-  readonly heartbeats?: HeartbeatSeat | undefined;
+  readonly heartbeats?: HeartbeatEndpoint | undefined;
   /** Whether this host may send traffic to that member. In a large pool only callers check a rumour. Default: true. */
   isCalled?(name: string): boolean;
   /** What is said or seen of it changed. */
@@ -60,7 +60,7 @@ const EXCHANGE_EVERY_MS = 30_000;
 const EXCHANGE_SOON_MS = 1_000;
 const EXCHANGES_SOON = 3;
 /** Every large pool spreads news as one of this size does: to 16 of the 32 far contacts. A member then misses it with a chance of 2^-32. */
-const LARGE_RIDES_AS_FOR = 1_000;
+const LARGE_POOL_NOMINAL_SIZE = 1_000;
 /** After a false suspicion, a large pool's suspicions stay with the accuser for this long. */
 const WARY_MS = 60_000;
 
@@ -92,16 +92,16 @@ export class Swim {
     this.#neighbours = new Neighbours({
       ...deps,
       table: this.#table,
-      seat: deps.heartbeats,
-      say: (to, message) => this.#say(to, message),
+      endpoint: deps.heartbeats,
+      send: (to, message) => this.#send(to, message),
     });
     this.#prober = new Prober({
       ...deps,
       table: this.#table,
       neighbours: this.#neighbours,
       awareness: this.#awareness,
-      say: (to, message) => this.#say(to, message),
-      sayByStream: (to, message) => this.#ask(to, { message, claims: this.#aboutHim(to) }),
+      send: (to, message) => this.#send(to, message),
+      sendByStream: (to, message) => this.#request(to, { message, claims: this.#accusationOf(to) }),
       onSilent: (member) => this.#suspect(member),
       onSeen: (member) => this.#seen(member),
       onDead: (member) => this.#declareDead(member),
@@ -121,7 +121,7 @@ export class Swim {
   /** Tells everybody that no more traffic should come. Goes on answering, until stop(). */
   leave(): void {
     this.#hasLeft = true;
-    this.#tell(this.#own);
+    this.#broadcast(this.#own);
   }
 
   /** Returns the names of the members that were removed. */
@@ -151,8 +151,8 @@ export class Swim {
   }
 
   /** What this member's end of heartbeats tells: one came, the first of that neighbour or the first again. */
-  heartbeatHeard(name: string): void {
-    this.#neighbours.heard(name);
+  heartbeatReceived(name: string): void {
+    this.#neighbours.received(name);
   }
   /** They ended. */
   heartbeatMissed(name: string): void {
@@ -192,64 +192,60 @@ export class Swim {
 
   receive(datagram: Uint8Array): void {
     if (datagram.length > DATAGRAM_BYTES_MAX) return;
-    const letter = this.#open(datagram);
-    if (letter !== undefined) this.#hear(letter);
+    const packet = this.#open(datagram);
+    if (packet !== undefined) this.#onPacket(packet);
   }
 
   /** The answer to a question that came by stream; undefined: none. */
-  answer(question: Uint8Array): Uint8Array | undefined {
-    const letter = this.#open(question);
-    if (letter === undefined) return undefined;
-    const { message } = letter;
+  respond(request: Uint8Array): Uint8Array | undefined {
+    const packet = this.#open(request);
+    if (packet === undefined) return undefined;
+    const { message } = packet;
     const from = this.#table.get(message.from);
     if (from === undefined || this.#isStopped) return undefined;
     this.#meet(from);
-    this.#hearClaims(letter);
-    if (message.is === "exchange") return this.#seal(this.#everything(letter.claims));
+    this.#onClaims(packet);
+    if (message.is === "exchange") return this.#seal(this.#fullState(packet.claims));
     if (message.is !== "ping" || message.to !== this.#table.self) return undefined;
     return this.#seal({ message: this.#ack(message.nonce), claims: [this.#clockClaim] });
   }
 
-  #open(sealed: Uint8Array): Letter | undefined {
+  #open(sealed: Uint8Array): GossipPacket | undefined {
     const opened = this.#deps.keyring.open(sealed);
-    const letter = opened === undefined ? undefined : readLetter(opened);
-    if (letter !== undefined && this.#table.get(letter.message.from) !== undefined) return letter;
+    const packet = opened === undefined ? undefined : decodePacket(opened);
+    if (packet !== undefined && this.#table.get(packet.message.from) !== undefined) return packet;
     this.refused++;
     return undefined;
   }
 
-  #seal(letter: Letter): Uint8Array | undefined {
-    return this.#deps.keyring.seal(writeLetter(letter));
+  #seal(packet: GossipPacket): Uint8Array | undefined {
+    return this.#deps.keyring.seal(encodePacket(packet));
   }
 
-  #hear({ message, claims }: Letter): void {
+  #onPacket({ message, claims }: GossipPacket): void {
     const from = this.#table.get(message.from);
     if (from === undefined || this.#isStopped) return;
     this.#meet(from);
     // First the claims: a suspect that is pinged refutes in its answer.
-    this.#hearClaims({ message, claims });
+    this.#onClaims({ message, claims });
     if (message.is !== "ack") this.#prober.followUps.recheck(from);
     switch (message.is) {
       case "ping":
-        if (message.to === this.#table.self) this.#say(from, this.#ack(message.nonce));
+        if (message.to === this.#table.self) this.#send(from, this.#ack(message.nonce));
         return;
       case "ack":
-        this.#readClock(
-          from,
-          claims,
-          this.#prober.answered(message.nonce, from, message.isLeaving),
-        );
+        this.#readClock(from, claims, this.#prober.onAck(message.nonce, from, message.isLeaving));
         return;
       case "ping_for_me": {
         const to = this.#table.get(message.to);
-        if (to !== undefined) this.#prober.askFor(from, to, message.nonce);
+        if (to !== undefined) this.#prober.probeFor(from, to, message.nonce);
         return;
       }
       case "relayed":
       case "no_answer": {
         const to = this.#table.get(message.to);
         if (to !== undefined) {
-          this.#prober.thirdAnswered(message.nonce, from, to, message.is === "relayed");
+          this.#prober.onIndirectResult(message.nonce, from, to, message.is === "relayed");
         }
         return;
       }
@@ -269,52 +265,52 @@ export class Swim {
   #readClock(
     from: Member,
     claims: readonly Claim[],
-    answers: "in_turn" | "look" | undefined,
+    pingKind: "in_turn" | "look" | undefined,
   ): void {
     const wallMs = wallMsIn(claims, from.name);
-    if (wallMs === undefined || answers === undefined) return;
+    if (wallMs === undefined || pingKind === undefined) return;
     from.wall = { wallMs, atMs: this.#deps.clock.nowMs() };
     // Members that are accused on purpose are asked more often, and must not outvote the others by it.
-    if (answers === "look") return;
+    if (pingKind === "look") return;
     const wasOff = this.#clock.isOff;
-    this.#clock.note(from.name, from.wall);
+    this.#clock.record(from.name, from.wall);
     if (this.#clock.isOff === wasOff) return;
     if (wasOff) this.#incarnation = Math.min(this.#incarnation + 1, INCARNATION_MAX);
-    this.#tell(this.#own);
+    this.#broadcast(this.#own);
     this.#deps.onOwnClock(wasOff ? undefined : this.#clock.aheadMs);
   }
 
-  #hearClaims({ message, claims }: Letter): void {
+  #onClaims({ message, claims }: GossipPacket): void {
     const table = this.#table;
     const isRumour = message.is === "gossip";
     for (const claim of claims) {
       // An older agent's exchange lists all members. A sparse table makes no record for each.
       const isPlain = claim.status === "alive" && !isRumour;
       const member = isPlain ? table.peek(claim.name) : table.get(claim.name);
-      if (member !== undefined) this.#hearClaim(member, claim, isRumour);
-      else if (claim.name === table.self) this.#hearOfSelf(claim);
+      if (member !== undefined) this.#onClaim(member, claim, isRumour);
+      else if (claim.name === table.self) this.#onClaimAboutSelf(claim);
     }
   }
 
-  #hearClaim(member: Member, claim: Claim, isRumour: boolean): void {
+  #onClaim(member: Member, claim: Claim, isRumour: boolean): void {
     const { known } = member;
     if (!overrides(claim, known)) {
       const isSame = claim.status === "suspect" && claim.incarnation === known?.incarnation;
       if (isSame && member.suspicion?.confirm(claim.by) === true) {
-        this.#tell(claim);
+        this.#broadcast(claim);
         this.#awaitRefutation(member);
       }
       return;
     }
     if (claim.status === "alive") this.#welcomeBack(member);
-    this.#believe(member, claim, isRumour);
-    if (claim.status === "alive") this.#lookBack(member);
+    this.#acceptClaim(member, claim, isRumour);
+    if (claim.status === "alive") this.#verifyReturn(member);
     else this.#check(member);
   }
 
   #check(member: Member): void {
     this.#unchecked.delete(member);
-    if (!this.#table.isLarge || member.wasHeard || (this.#deps.isCalled?.(member.name) ?? true))
+    if (!this.#table.isLarge || member.hasReplied || (this.#deps.isCalled?.(member.name) ?? true))
       this.#prober.followUps.check(member);
     else this.#unchecked.add(member);
   }
@@ -324,29 +320,29 @@ export class Swim {
     this.#unchecked.delete(member);
     if (member.known?.status === "suspect") this.#refutedMs = this.#deps.clock.nowMs();
     if (member.known?.status === "dead") member.returnedMs = this.#deps.clock.nowMs();
-    if (member.wasHeard || !this.#table.isLarge) this.#prober.followUps.recheck(member);
+    if (member.hasReplied || !this.#table.isLarge) this.#prober.followUps.recheck(member);
     else if (member.known !== undefined) {
       member.isUnreachable = false;
-      member.forgetThirds();
+      member.clearIndirectResults();
     }
   }
 
-  #hearOfSelf({ status, incarnation }: Claim): void {
+  #onClaimAboutSelf({ status, incarnation }: Claim): void {
     if (status === "alive" || this.#isLeaving) return;
     // An older one was refuted already, and whoever still says it has not heard: once more.
     if (incarnation >= this.#incarnation) {
       this.#incarnation = Math.min(incarnation + 1, INCARNATION_MAX);
-      this.#awareness.note(1);
+      this.#awareness.adjust(1);
     }
-    this.#tell(this.#own);
+    this.#broadcast(this.#own);
   }
 
   /** Our own probe and those of others for us came to nothing. Of whom nobody ever heard that it lives is not accused. */
   #suspect(member: Member): void {
     const { known } = member;
     if (known === undefined || !this.#table.has(member)) return;
-    if (this.#holdsSuspicions && known.status === "alive") {
-      this.#prober.followUps.hold(member);
+    if (this.#keepsSuspicionsLocal && known.status === "alive") {
+      this.#prober.followUps.suspectLocally(member);
       return;
     }
     const claim: Claim = {
@@ -355,11 +351,11 @@ export class Swim {
       incarnation: known.incarnation,
       by: this.#table.self,
     };
-    this.#hearClaim(member, claim, false);
+    this.#onClaim(member, claim, false);
   }
 
   /** A rumour finds a death a second sooner. But on starved hosts each false one makes all members look, which starves them more. */
-  get #holdsSuspicions(): boolean {
+  get #keepsSuspicionsLocal(): boolean {
     const { isLarge, size } = this.#table;
     const wasWrongLately = this.#deps.clock.nowMs() - this.#refutedMs < WARY_MS;
     return size > DENSE_POOL_MAX || (isLarge && wasWrongLately);
@@ -368,13 +364,13 @@ export class Swim {
   #declareDead(member: Member): void {
     const { name, known } = member;
     const incarnation = known?.incarnation ?? 0;
-    this.#believe(member, { name, status: "dead", incarnation, by: this.#table.self }, false);
-    if (member.isUnreachable && !member.wasHeard) this.#prober.followUps.check(member);
+    this.#acceptClaim(member, { name, status: "dead", incarnation, by: this.#table.self }, false);
+    if (member.isUnreachable && !member.hasReplied) this.#prober.followUps.check(member);
   }
 
   #seen(member: Member): void {
     if (!this.#table.has(member)) return; // A look may end after the member's removal.
-    this.#lookBack(member);
+    this.#verifyReturn(member);
     this.#changed(member);
     this.#deps.onChange(member.view(this.#clock.poolMs));
   }
@@ -393,10 +389,10 @@ export class Swim {
   }
 
   /** It says that it takes traffic again; an answer that says otherwise may have been on its way for longer. */
-  #lookBack(member: Member): void {
+  #verifyReturn(member: Member): void {
     if (!member.isLeaving || member.known?.status !== "alive") return;
-    this.#prober.look(member);
-    this.#deps.timers.after(LOOK_MS, () => member.isLeaving && this.#prober.look(member));
+    this.#prober.verify(member);
+    this.#deps.timers.after(VERIFY_MS, () => member.isLeaving && this.#prober.verify(member));
   }
 
   #meet(member: Member): void {
@@ -406,7 +402,7 @@ export class Swim {
     this.#deps.onChange(member.view(this.#clock.poolMs));
   }
 
-  #believe(member: Member, claim: Claim, isRumour: boolean): void {
+  #acceptClaim(member: Member, claim: Claim, isRumour: boolean): void {
     const { status, incarnation } = claim;
     const nowMs = this.#deps.clock.nowMs();
     const isSame = member.known?.status === status;
@@ -421,7 +417,7 @@ export class Swim {
       sinceMs: isSame ? (member.known?.sinceMs ?? nowMs) : nowMs,
     };
     member.suspicion = undefined;
-    if (isNews) this.#tell(claim);
+    if (isNews) this.#broadcast(claim);
     this.#changed(member);
     if (status === "suspect") this.#suspectFromNow(member, claim.by);
     this.#deps.onChange(member.view(this.#clock.poolMs));
@@ -443,11 +439,11 @@ export class Swim {
       if (this.#isStopped || member.suspicion !== suspicion) return;
       // Confirmations brought it forward: that timer ran already, or is the one that counts.
       if (suspicion.dueMs < dueMs || !this.#table.has(member)) return;
-      if (member.heardMs > suspicion.sinceMs) {
+      if (member.repliedMs > suspicion.sinceMs) {
         // It answers us, so its refutation was lost, or its accuser lies: we at least do not say that it is dead. It hears what is
         // said of it from whoever asks it, and this one asks now.
         this.#suspectFromNow(member, this.#table.self);
-        this.#prober.look(member);
+        this.#prober.verify(member);
         return;
       }
       this.#declareDead(member);
@@ -468,7 +464,7 @@ export class Swim {
     return clockClaim(this.#table.self, this.#deps.clock.wallMs());
   }
 
-  #tell(claim: Claim): void {
+  #broadcast(claim: Claim): void {
     if (!this.#table.isLarge) this.#prober.hurry();
     this.#queue.add(claim);
     if (this.#isNewsDue) return;
@@ -481,7 +477,7 @@ export class Swim {
     if (!this.#isNewsDue) return;
     const message: Message = { is: "gossip", from: this.#table.self };
     const receivers = this.#table.sample(NEWS_FANOUT, (one) => !one.isUnreachable);
-    for (const member of receivers) this.#say(member, message);
+    for (const member of receivers) this.#send(member, message);
     // A letter to a claim's subject does not count as a ride. Without another receiver, that claim would stay in the queue for ever.
     if (receivers.length === 1) this.#queue.forget((receivers[0] as Member).name);
     this.#deps.timers.after(NEWS_EVERY_MS, () => this.#spread());
@@ -492,21 +488,23 @@ export class Swim {
       if (this.#isStopped) return;
       const scale = Math.max(1, Math.log2((this.#table.size + 1) / 32));
       const vary = 0.5 + this.#deps.random.unit();
-      const next = (hasAnswer: boolean): void => {
-        if (hasAnswer) this.#exchanges++;
-        const isSettled = hasAnswer && this.#exchanges >= EXCHANGES_SOON;
+      const next = (hasResponse: boolean): void => {
+        if (hasResponse) this.#exchanges++;
+        const isSettled = hasResponse && this.#exchanges >= EXCHANGES_SOON;
         if (isSettled) this.#table.sweep();
         this.#exchangeAfter((isSettled ? EXCHANGE_EVERY_MS * scale : EXCHANGE_SOON_MS) * vary);
       };
       const [partner] = this.#table.sample(1, (one) => !one.isUnreachable);
       if (partner === undefined) next(false);
-      else this.#ask(partner, this.#everything([]), next);
+      else this.#request(partner, this.#fullState([]), next);
     });
   }
 
   /** `asked`: the partner's claims. A large pool names a living member only to correct the partner. */
-  #everything(asked: readonly Claim[]): Letter {
-    const accused = new Set(asked.flatMap(({ name, status }) => (status === "alive" ? [] : name)));
+  #fullState(partnerClaims: readonly Claim[]): GossipPacket {
+    const accused = new Set(
+      partnerClaims.flatMap(({ name, status }) => (status === "alive" ? [] : name)),
+    );
     const claims: Claim[] = [this.#own];
     for (const { name, known } of this.#table.all()) {
       if (known === undefined) continue;
@@ -519,38 +517,44 @@ export class Swim {
   }
 
   /** What an accused hears from everybody who speaks to it, so that it can refute (Lifeguard's buddy system). */
-  #aboutHim({ name, known }: Member): Claim[] {
+  #accusationOf({ name, known }: Member): Claim[] {
     if (known === undefined || known.status === "alive") return [];
     return [{ name, ...known, by: this.#table.self }];
   }
 
-  #say(to: Member, message: Message): void {
+  #send(to: Member, message: Message): void {
     const { isLarge, size } = this.#table;
-    const claims = this.#aboutHim(to);
+    const claims = this.#accusationOf(to);
     if (message.is === "ack") claims.push(this.#clockClaim);
     // In a large pool news rides only on gossip, which goes to contacts in turn. So an answer carries the refutation itself.
     if (isLarge && message.is === "ack" && this.#incarnation > 0) claims.push(this.#own);
     if (this.#queue.size > 0 && (!isLarge || message.is === "gossip")) {
-      const used = claims.reduce((sum, claim) => sum + claimBytes(claim), letterBytes(message));
+      const used = claims.reduce((sum, claim) => sum + claimBytes(claim), packetBytes(message));
       const bytesMax = DATAGRAM_BYTES_MAX - SEAL_BYTES - used;
-      claims.push(...this.#queue.take(bytesMax, isLarge ? LARGE_RIDES_AS_FOR : size + 1, to.name));
+      claims.push(
+        ...this.#queue.take(bytesMax, isLarge ? LARGE_POOL_NOMINAL_SIZE : size + 1, to.name),
+      );
     }
     const sealed = this.#seal({ message, claims });
     if (sealed !== undefined) this.#deps.net.send(to, sealed);
   }
 
   /** `told`: whether an answer came that can be believed. */
-  #ask(to: Member, letter: Letter, told: (hasAnswer: boolean) => void = () => {}): void {
-    const sealed = this.#seal(letter);
+  #request(
+    to: Member,
+    packet: GossipPacket,
+    onDone: (hasResponse: boolean) => void = () => {},
+  ): void {
+    const sealed = this.#seal(packet);
     if (sealed === undefined) {
-      told(false);
+      onDone(false);
       return;
     }
-    this.#deps.net.ask(to, sealed, (bytes) => {
-      const answer = bytes === undefined ? undefined : this.#open(bytes);
-      const isHis = answer !== undefined && answer.message.from === to.name;
-      if (isHis) this.#hear(answer);
-      told(isHis);
+    this.#deps.net.request(to, sealed, (bytes) => {
+      const respond = bytes === undefined ? undefined : this.#open(bytes);
+      const isFromTarget = respond !== undefined && respond.message.from === to.name;
+      if (isFromTarget) this.#onPacket(respond);
+      onDone(isFromTarget);
     });
   }
 }

@@ -13,86 +13,86 @@ import { isConnected } from "./netlink/socket-owner.ts";
 
 const ADDRESSES_FOR_MS = 1_000;
 /** Packets that are looked at in that time. Senders repeat the others, which are dropped. */
-const LOOKS_MAX = 10_000;
+const CHECKS_MAX = 10_000;
 /** A thread that is too busy to answer may have the connection: the packet is dropped, and its sender repeats it. */
-const ANSWER_WITHIN_MS = 1_000;
+const REPLY_TIMEOUT_MS = 1_000;
 const CALLS_MIN = 1_024;
 
 /** As the container has them. */
 export type CallEnds = Pick<PacketEnds, "from" | "to">;
 /** `another`: the thread has a connection from that port to somewhere else. */
-export type CallKnown = "ours" | "another" | "none";
+export type FlowOwnership = "ours" | "another" | "none";
 
-export interface ForgottenCallsDeps {
+export interface ConntrackRestorerDeps {
   /** The agent itself sent to this container, and another thread may know where the connection was going. */
   onSent(container: OriginalDestination): void;
   /** Asks all threads; each answer comes by heard(). */
-  ask(turn: number, call: CallEnds): void;
+  queryThreads(requestId: number, call: CallEnds): void;
 }
 
-interface Question {
-  answers: number;
-  answer(known: CallKnown | "silence"): void;
+interface PendingQuery {
+  replies: number;
+  resolve(ownership: FlowOwnership | "silence"): void;
 }
 
-export class ForgottenCalls {
+export class ConntrackRestorer {
   readonly #loop: Loop;
   readonly #port: number;
-  readonly #deps: ForgottenCallsDeps;
+  readonly #deps: ConntrackRestorerDeps;
   readonly #conntrack = new ConntrackSocket();
-  readonly #questions = new Map<number, Question>();
+  readonly #queries = new Map<number, PendingQuery>();
   /** Other than those of a thread in whose place this one is. */
-  #turn: number;
+  #requestId: number;
   #addresses: readonly string[] = [];
   #sinceMs = Number.NEGATIVE_INFINITY;
-  #looks = 0;
+  #checks = 0;
 
-  constructor(loop: Loop, port: number, deps: ForgottenCallsDeps) {
+  constructor(loop: Loop, port: number, deps: ConntrackRestorerDeps) {
     this.#loop = loop;
     this.#port = port;
     this.#deps = deps;
-    this.#turn = loop.wallMs();
+    this.#requestId = loop.wallMs();
   }
 
   /** Tells whether the connection is the agent's, or may be. */
-  take({ from, to }: CallEnds, tell: (mayBeOurs: boolean) => void): void {
+  check({ from, to }: CallEnds, onResult: (mayBeOurs: boolean) => void): void {
     if (from.port === this.#port) {
       this.#deps.onSent(to);
-      tell(true);
+      onResult(true);
       return;
     }
     const ends = this.#ends(from);
-    if (++this.#looks > LOOKS_MAX) {
-      tell(true);
+    if (++this.#checks > CHECKS_MAX) {
+      onResult(true);
       return;
     }
-    this.#ask({ from, to }, (known) => {
+    this.#query({ from, to }, (ownership) => {
       // A process that is being replaced has connections of its own.
       const at =
-        known === "none" ? ends.find((end) => isConnected(this.#loop, end, from)) : undefined;
-      if (at !== undefined) this.#conntrack.remind({ from, to, redirectedTo: at });
-      tell(known !== "none" || at !== undefined);
+        ownership === "none" ? ends.find((end) => isConnected(this.#loop, end, from)) : undefined;
+      if (at !== undefined) this.#conntrack.restore({ from, to, redirectedTo: at });
+      onResult(ownership !== "none" || at !== undefined);
     });
   }
 
-  #ask(call: CallEnds, tell: Question["answer"]): void {
-    const turn = ++this.#turn;
-    const late = this.#loop.wheel.after(ANSWER_WITHIN_MS, () => answer("silence"));
-    const answer: Question["answer"] = (known) => {
-      late.cancel();
-      this.#questions.delete(turn);
-      tell(known);
+  #query(call: CallEnds, onResult: PendingQuery["resolve"]): void {
+    const requestId = ++this.#requestId;
+    const timeout = this.#loop.wheel.after(REPLY_TIMEOUT_MS, () => resolve("silence"));
+    const resolve: PendingQuery["resolve"] = (ownership) => {
+      timeout.cancel();
+      this.#queries.delete(requestId);
+      onResult(ownership);
     };
-    this.#questions.set(turn, { answers: 0, answer });
-    this.#deps.ask(turn, call);
+    this.#queries.set(requestId, { replies: 0, resolve });
+    this.#deps.queryThreads(requestId, call);
   }
 
   /** One thread's answer; `threads`: how many there are. */
-  heard(turn: number, known: CallKnown, threads: number): void {
-    const question = this.#questions.get(turn);
-    if (question === undefined) return;
-    question.answers++;
-    if (known !== "none" || question.answers >= threads) question.answer(known);
+  onReply(requestId: number, ownership: FlowOwnership, threads: number): void {
+    const query = this.#queries.get(requestId);
+    if (query === undefined) return;
+    query.replies++;
+    if (ownership !== "none" || query.replies >= threads) query.resolve(ownership);
   }
 
   /** REDIRECT leads to an address of the bridge by which a packet came. */
@@ -101,7 +101,7 @@ export class ForgottenCalls {
     if (nowMs - this.#sinceMs > ADDRESSES_FOR_MS) {
       this.#addresses = containerBridges().flatMap(({ addresses }) => addresses);
       this.#sinceMs = nowMs;
-      this.#looks = 0;
+      this.#checks = 0;
     }
     return this.#addresses
       .filter((address) => address.includes(":") === of.includes(":"))
@@ -128,15 +128,15 @@ export class ContainerCalls {
   /** Those whose port the redirect changed, by both ends as the container has them. */
   readonly #changed = new Map<string, ContainerCall>();
   readonly #conntrack = new ConntrackSocket();
-  #room = CALLS_MIN;
+  #capacity = CALLS_MIN;
 
   constructor(loop: Loop) {
     this.#loop = loop;
   }
 
-  note(stream: Accepted, to: OriginalDestination | undefined): void {
+  record(stream: Accepted, to: OriginalDestination | undefined): void {
     if (to === undefined) return;
-    if (this.#calls.size >= this.#room) this.#forgetEnded();
+    if (this.#calls.size >= this.#capacity) this.#forgetEnded();
     const seen = { address: stream.peerAddress, port: stream.peerPort };
     const at = localEnd(this.#loop, stream.fd);
     const port = this.#conntrack.originalPort({ at, from: seen }) ?? seen.port;
@@ -148,29 +148,29 @@ export class ContainerCalls {
   #forgetEnded(): void {
     for (const calls of [this.#calls, this.#changed])
       for (const [key, call] of calls) if (!call.stream.isOpen) calls.delete(key);
-    this.#room = Math.max(CALLS_MIN, 2 * this.#calls.size);
+    this.#capacity = Math.max(CALLS_MIN, 2 * this.#calls.size);
   }
 
   /** `seen`: the container's end as the agent sees it. */
-  remind(seen: OriginalDestination): void {
+  restore(seen: OriginalDestination): void {
     const call = this.#calls.get(keyOf(seen));
-    if (call !== undefined) this.#remind(call);
+    if (call !== undefined) this.#restore(call);
   }
 
   /** Whose a packet is that conntrack does not know. */
-  judge(ends: CallEnds): CallKnown {
+  classify(ends: CallEnds): FlowOwnership {
     const one = this.#calls.get(keyOf(ends.from));
     const isIt = one !== undefined && keyOfBoth(one) === keyOfBoth(ends);
     const call = isIt ? one : this.#changed.get(keyOfBoth(ends));
     if (call === undefined) return one?.stream.isOpen === true ? "another" : "none";
-    this.#remind(call);
+    this.#restore(call);
     return "ours";
   }
 
-  #remind({ stream, from, to }: ContainerCall): void {
+  #restore({ stream, from, to }: ContainerCall): void {
     if (!stream.isOpen) return;
     const seenFrom = { address: stream.peerAddress, port: stream.peerPort };
-    this.#conntrack.remind({ from, to, redirectedTo: localEnd(this.#loop, stream.fd), seenFrom });
+    this.#conntrack.restore({ from, to, redirectedTo: localEnd(this.#loop, stream.fd), seenFrom });
   }
 }
 

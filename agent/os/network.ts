@@ -16,7 +16,7 @@ import { OwnSources } from "./tcp/source-address.ts";
 import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";
 import type { MeshTls } from "./tls/mesh-tls.ts";
-import { OutsideDials } from "./tls/originate.ts";
+import { TlsOriginator } from "./tls/originate.ts";
 
 /** Before the path of a socket in the file system, or `@NAME` of one beside it. */
 const UNIX = "unix://";
@@ -30,7 +30,7 @@ export class OsNetwork implements Network {
   readonly #apps: AppDials;
   readonly #sources: OwnSources;
 
-  readonly #outside: OutsideDials;
+  readonly #tlsOriginator: TlsOriginator;
 
   /** `credentialPlaces`: as TlsFiles has them. */
   constructor(
@@ -38,13 +38,13 @@ export class OsNetwork implements Network {
     mesh: MeshTls,
     apps: AppDials,
     log: Log = SILENT_LOG,
-    credentialPlaces: readonly string[] = [],
+    credentialDirs: readonly string[] = [],
   ) {
     this.#loop = loop;
     this.#mesh = mesh;
     this.#apps = apps;
     this.#sources = new OwnSources(loop);
-    this.#outside = new OutsideDials(loop, this.#sources, log, credentialPlaces);
+    this.#tlsOriginator = new TlsOriginator(loop, this.#sources, log, credentialDirs);
     const { bytes } = loop.arena;
     this.scratch = { bytes, start: SCRATCH_AT, end: SCRATCH_END };
     this.stage = { bytes, start: STAGE_AT, end: STAGE_AT + STAGE_BYTES };
@@ -54,7 +54,7 @@ export class OsNetwork implements Network {
     if (target.is === "mesh") return this.#mesh.dial(target, handler);
     const { tls } = target;
     if (tls !== undefined && target.isProbe === undefined)
-      return this.#outside.dial({ ...target, tls }, handler);
+      return this.#tlsOriginator.dial({ ...target, tls }, handler);
     const fd = this.#connect(target);
     if (fd.ok) return new TcpStream(this.#loop, fd.value, handler, target, true);
     const stream = new UnopenedStream(handler, target);
@@ -72,8 +72,8 @@ export class OsNetwork implements Network {
     if (seen === undefined) return err("EADDRNOTAVAIL");
     const fd = connectTcp(this.#loop, address, port, seen, target);
     // The kernel still holds the last connection from that port.
-    const isTaken = !fd.ok && (seen.port ?? 0) > 0 && /^EADDR/.test(fd.error);
-    return isTaken ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
+    const isPortInUse = !fd.ok && (seen.port ?? 0) > 0 && /^EADDR/.test(fd.error);
+    return isPortInUse ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
   }
 }
 

@@ -4,7 +4,7 @@ import type { MeshRefusal, OriginalDestination, Stream } from "../base/net/net.t
 import { ContainerCalls } from "./container-conntrack.ts";
 import type { Loop } from "./loop/loop.ts";
 import { localEnd } from "./loop/socket.ts";
-import type { KeptDescriptor } from "./process/sd-notify.ts";
+import type { NamedDescriptor } from "./process/sd-notify.ts";
 import type { ListenerStore, Purpose } from "./tcp/listener-store.ts";
 import { RedirectedCalls } from "./tcp/original-destinations.ts";
 import type { TcpStream } from "./tcp/tcp.ts";
@@ -33,7 +33,7 @@ export interface Acceptors {
   acceptMesh(stream: Stream): void;
   refused(reason: MeshRefusal): void;
   /** A mesh handshake. */
-  proven(isResumed: boolean): void;
+  onHandshake(isResumed: boolean): void;
   refusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
   identityFor(serverName: string): string | undefined;
   /** See MeshAcceptor. */
@@ -106,7 +106,7 @@ export class ThreadListeners {
     for (const address of this.#loopbacks) {
       const host = this.#listen("outbound", address, hostListenerPort, {
         onAccept: (stream, original) => {
-          this.#calls.redirected.note(stream, original);
+          this.#calls.redirected.record(stream, original);
           this.#to.acceptOutbound(stream, original, undefined);
         },
       });
@@ -119,7 +119,7 @@ export class ThreadListeners {
     this.#fixed.push(this.#listen("inbound", any, inboundPort, toInbound, inboundPort));
     const containers = this.#listen("inbound", any, containerPort, {
       onAccept: (stream, original) => {
-        this.#calls.container.note(stream, original);
+        this.#calls.container.record(stream, original);
         this.#to.acceptContainer(stream, original);
       },
     });
@@ -146,16 +146,16 @@ export class ThreadListeners {
     this.#keys = keys;
     this.#fallback ??= keys.identities[0];
     if (this.#isOpen) this.#openMesh();
-    this.#showSole(isTrustNew);
+    this.#updateFallback(isTrustNew);
   }
 
   /** The runtime asks for a certificate by SNI only. Who sends none is shown the listener's own: that of the only identity that local
    *  workloads have, if they have one. It cannot be changed, so another listener goes on with the same socket. */
-  #showSole(isTrustNew: boolean): void {
+  #updateFallback(isTrustNew: boolean): void {
     const sole = this.#to.soleIdentity();
     const key = this.#keys?.identities.find(({ identity }) => identity === sole);
-    const isShown = key?.certificates[0] === this.#fallback?.certificates[0] && !isTrustNew;
-    if (key === undefined || isShown || this.#mesh === undefined) return;
+    const isCurrent = key?.certificates[0] === this.#fallback?.certificates[0] && !isTrustNew;
+    if (key === undefined || isCurrent || this.#mesh === undefined) return;
     const fd = this.#store.duplicate(this.#mesh.fd);
     if (fd === undefined) return;
     const before = this.#mesh;
@@ -174,7 +174,7 @@ export class ThreadListeners {
     const acceptor = {
       onAccept: (stream: Stream) => this.#to.acceptMesh(stream),
       onRefused: (reason: MeshRefusal) => this.#to.refused(reason),
-      onProven: (isResumed: boolean) => this.#to.proven(isResumed),
+      onVerified: (isResumed: boolean) => this.#to.onHandshake(isResumed),
       onRefusedPeer: (reason: MeshRefusal, address: string, serverName: string) =>
         this.#to.refusedPeer(reason, address, serverName),
       identityFor: (serverName: string) => this.#to.identityFor(serverName),
@@ -186,7 +186,7 @@ export class ThreadListeners {
   }
 
   /** Opens what is new and closes what is gone; listeners that stay are not touched. */
-  follow(workloads: readonly WorkloadListener[]): void {
+  update(workloads: readonly WorkloadListener[]): void {
     if (this.#isClosed) return;
     if (!this.#isOpen) {
       this.#openFixed();
@@ -204,23 +204,23 @@ export class ThreadListeners {
     for (const one of workloads)
       if (!this.#byPort.has(one.port)) this.#byPort.set(one.port, this.#open(one));
     this.#store.retireRest("connections");
-    this.#showSole(false);
+    this.#updateFallback(false);
   }
 
   /** Goes on with a connection that another thread accepted at the same port, for that workload. False: there is no such listener (any more). */
-  adopt(fd: number, workload: string, begins: (stream: TcpStream) => void): boolean {
+  adopt(fd: number, workload: string, onStream: (stream: TcpStream) => void): boolean {
     const { port } = localEnd(this.#loop, fd);
     const own = this.#byPort.get(port);
     const listener =
       own === undefined
         ? this.#fixed.find((one) => localEnd(this.#loop, one.fd).port === port)
         : own.listeners.find(() => own.workload === workload);
-    listener?.adopt(fd, begins);
+    listener?.adopt(fd, onStream);
     return listener !== undefined;
   }
 
   /** What a successor has to be given. */
-  get sockets(): readonly KeptDescriptor[] {
+  get sockets(): readonly NamedDescriptor[] {
     const mesh = this.#mesh === undefined ? [] : [this.#mesh.fd];
     return [...this.#all.map(({ fd }) => fd), ...mesh].map((fd) => this.#store.describe(fd));
   }
@@ -235,8 +235,8 @@ export class ThreadListeners {
   }
 
   /** As close(), but what waits in the sockets is a successor's. */
-  giveAway(): void {
-    this.#end((listener) => listener.giveAway());
+  handOver(): void {
+    this.#end((listener) => listener.handOver());
   }
 
   #end(how: (listener: TcpListener) => void): void {
@@ -252,7 +252,7 @@ export class ThreadListeners {
     const listeners = this.#loopbacks.map((address) =>
       this.#listen({ workload }, address, port, {
         onAccept: (stream, original) => {
-          this.#calls.redirected.note(stream, original, workload);
+          this.#calls.redirected.record(stream, original, workload);
           const found = this.#indexOf.get(port);
           if (found?.workload !== workload) stream.reset();
           else this.#to.acceptOutbound(stream, original, found.index);

@@ -7,7 +7,7 @@ import {
   type OidcIssuer,
   startIssuer,
 } from "../../test/support/security/oidc-issuer.ts";
-import { fetchKeys, type Place } from "./fetch-keys.ts";
+import { fetchKeys, type KeyServerAddress } from "./fetch-keys.ts";
 import { verifyToken } from "./token-signature.ts";
 
 let issuer: OidcIssuer | undefined;
@@ -19,8 +19,8 @@ afterEach(async () => {
   [issuer, server] = [undefined, undefined];
 });
 
-const fetchFrom = (url: string, places: readonly Place[] = [], timeoutMs = 5_000) =>
-  fetchKeys(url, { timeoutMs, placesOf: () => places });
+const fetchFrom = (url: string, addresses: readonly KeyServerAddress[] = [], timeoutMs = 5_000) =>
+  fetchKeys(url, { timeoutMs, endpointsOf: () => addresses });
 
 test("an issuer's discovery document leads to the keys that verify its tokens", async () => {
   issuer = await startIssuer([await issuerKey("first"), await issuerKey("second")]);
@@ -66,9 +66,9 @@ describe("what comes from an issuer is bounded, and told where it is wrong", () 
     const url = new URL(
       await serve(({ headers }, to) => void to.end(headers.host === "keys.shop" ? KEYS : "")),
     );
-    const place = { address: url.hostname, port: Number(url.port) };
+    const live = { address: url.hostname, port: Number(url.port) };
     const gone = { address: "127.0.0.1", port: 1 };
-    const found = await fetchFrom("http://keys.shop/jwks", [gone, place]);
+    const found = await fetchFrom("http://keys.shop/jwks", [gone, live]);
     expect(found.ok && found.value.map(({ kid }) => kid)).toEqual(["a"]);
   });
 });

@@ -11,7 +11,7 @@ import {
 } from "../api/security/jwks.ts";
 import { err, ok, type Result } from "../base/result.ts";
 
-export interface Place {
+export interface KeyServerAddress {
   readonly address: string;
   readonly port: number;
 }
@@ -19,7 +19,7 @@ export interface Place {
 export interface FetchOptions {
   readonly timeoutMs: number;
   /** Where the host of a URL is, if it is a service of the mesh; empty: as its name says. */
-  placesOf(url: URL): readonly Place[];
+  endpointsOf(url: URL): readonly KeyServerAddress[];
 }
 
 const REDIRECTS_MAX = 3;
@@ -53,10 +53,10 @@ async function getText(
   signal: AbortSignal,
   redirects = 0,
 ): Promise<string> {
-  const answer = await getFromSome(url, options, signal);
-  const { statusCode = 0, headers } = answer;
+  const response = await getFromSome(url, options, signal);
+  const { statusCode = 0, headers } = response;
   if (statusCode >= 300 && statusCode < 400 && headers.location !== undefined) {
-    answer.destroy();
+    response.destroy();
     const next = new URL(headers.location, url);
     if (redirects >= REDIRECTS_MAX) throw new Error("too many redirects");
     if (url.protocol === "https:" && next.protocol !== "https:")
@@ -64,10 +64,10 @@ async function getText(
     return getText(next, options, signal, redirects + 1);
   }
   if (statusCode !== 200) {
-    answer.destroy();
+    response.destroy();
     throw new Error(`status ${statusCode}`);
   }
-  return readText(answer);
+  return readText(response);
 }
 
 /** Of a service each endpoint in turn. */
@@ -76,12 +76,12 @@ async function getFromSome(
   options: FetchOptions,
   signal: AbortSignal,
 ): Promise<IncomingMessage> {
-  const places = options.placesOf(url);
-  if (places.length === 0) return get(url, undefined, signal);
+  const endpoints = options.endpointsOf(url);
+  if (endpoints.length === 0) return get(url, undefined, signal);
   let failure: unknown;
-  for (const place of places) {
+  for (const endpoint of endpoints) {
     try {
-      return await get(url, place, signal);
+      return await get(url, endpoint, signal);
     } catch (cause) {
       failure = cause;
       if (signal.aborted) break;
@@ -92,18 +92,18 @@ async function getFromSome(
 
 async function get(
   url: URL,
-  place: Place | undefined,
+  endpoint: KeyServerAddress | undefined,
   signal: AbortSignal,
 ): Promise<IncomingMessage> {
   const isSecure = url.protocol === "https:";
   const { request } = isSecure ? await import("node:https") : await import("node:http");
-  const ca = isSecure ? await systemAuthorities() : undefined;
+  const ca = isSecure ? await readSystemCas() : undefined;
   return new Promise((resolve, reject) => {
     const sent = request(
       {
         protocol: url.protocol,
-        host: place?.address ?? url.hostname.replace(/^\[|\]$/g, ""),
-        port: place?.port ?? (url.port || undefined),
+        host: endpoint?.address ?? url.hostname.replace(/^\[|\]$/g, ""),
+        port: endpoint?.port ?? (url.port || undefined),
         path: `${url.pathname}${url.search}`,
         headers: { host: url.host, accept: "application/json" },
         agent: false,
@@ -117,10 +117,10 @@ async function get(
   });
 }
 
-async function readText(answer: IncomingMessage): Promise<string> {
+async function readText(response: IncomingMessage): Promise<string> {
   const parts: Buffer[] = [];
   let length = 0;
-  for await (const part of answer as AsyncIterable<Buffer>) {
+  for await (const part of response as AsyncIterable<Buffer>) {
     length += part.length;
     if (length > KEY_SET_CHARS_MAX) throw new Error(`more than ${KEY_SET_CHARS_MAX} bytes`);
     parts.push(part);
@@ -129,15 +129,15 @@ async function readText(answer: IncomingMessage): Promise<string> {
 }
 
 /** Where Debian, Red Hat and Alpine keep the CAs that a host trusts. The runtime has a list of its own, which lacks those of a company. */
-const AUTHORITIES = [
+const CA_BUNDLES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
   "/etc/ssl/cert.pem",
 ];
 
 /** PEM. Undefined: this machine has no such file. */
-export async function systemAuthorities(): Promise<string | undefined> {
-  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...AUTHORITIES]) {
+export async function readSystemCas(): Promise<string | undefined> {
+  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...CA_BUNDLES]) {
     const text = await readFile(path, "utf8").catch(() => "");
     if (text.includes("BEGIN CERTIFICATE")) return text;
   }

@@ -81,8 +81,11 @@ export function readOwnCsr(
   const publicKey = der.subarray(keyAt, keyAt + P256_KEY_BYTES);
   const uriEnd = uriAt + (der[uriAt - 1] ?? 0);
   const uri = der.toString("latin1", uriAt, uriEnd);
-  const asked = sequence(hex(EXTENSION_REQUEST), element(0x31, sequence(uriExtension(uri))));
-  const body = sequence(hex("020100"), hex(SUBJECT), publicKey, element(0xa0, asked));
+  const extensionRequest = sequence(
+    hex(EXTENSION_REQUEST),
+    element(0x31, sequence(uriExtension(uri))),
+  );
+  const body = sequence(hex("020100"), hex(SUBJECT), publicKey, element(0xa0, extensionRequest));
   const signature = der.subarray(uriEnd + hex(ECDSA_WITH_SHA256).length + 3);
   if (!der.equals(signed(body, signature))) return undefined;
   const key = createPublicKey({ key: publicKey, format: "der", type: "spki" });

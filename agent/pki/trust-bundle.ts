@@ -36,17 +36,17 @@ export class TrustBundle implements TrustRoots {
   replace(roots: readonly string[]): Result<boolean, string> {
     if (roots.length === 0) return err("a trust bundle without roots trusts nobody");
     if (roots.length > ROOTS_MAX) return err(`a trust bundle has at most ${ROOTS_MAX} roots`);
-    const taken = new Map<string, string>();
+    const parsed = new Map<string, string>();
     for (const root of roots) {
       const der = readPem(root, "CERTIFICATE");
       if (der === undefined)
         return err(`a root is no certificate in PEM of at most ${PEM_BYTES_MAX} bytes`);
-      taken.set(Buffer.from(der).toString("base64"), root);
+      parsed.set(Buffer.from(der).toString("base64"), root);
     }
     const before = this.#roots;
-    if (taken.size === before.size && [...taken.keys()].every((der) => before.has(der)))
+    if (parsed.size === before.size && [...parsed.keys()].every((der) => before.has(der)))
       return ok(false);
-    this.#roots = taken;
+    this.#roots = parsed;
     this.#hash = undefined;
     return ok(true);
   }

@@ -5,8 +5,8 @@ import { isSignedBy, openSigningKey, signText } from "./signature.ts";
 import { TrustBundle } from "./trust-bundle.ts";
 import { type ChainRefusal, readCertificate, verifyChain } from "./verify-chain.ts";
 import {
-  type Authority,
   BACKDATE_MS,
+  type CaKeyPair,
   CSR_BYTES_MAX,
   createCsr,
   createIntermediate,
@@ -22,8 +22,8 @@ const ID = "spiffe://mesh.test/ns/default/sa/reviews";
 const request = { trustDomain: "mesh.test", nowMs: NOW, lifetimeMs: 100 * HOUR };
 const P256 = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
-let root: Authority;
-let intermediate: Authority;
+let root: CaKeyPair;
+let intermediate: CaKeyPair;
 let trust: { trustDomain: string; roots: string[] };
 
 beforeAll(async () => {
@@ -32,11 +32,11 @@ beforeAll(async () => {
   trust = { trustDomain: "mesh.test", roots: [root.certificatePem] };
 });
 
-async function leafOf(identity = ID, authority = intermediate, more = {}): Promise<string> {
+async function leafOf(identity = ID, ca = intermediate, more = {}): Promise<string> {
   const { csrPem } = await createCsr(identity);
   const csr = await readCsr(csrPem);
   if (!csr.ok) throw new Error(csr.error);
-  return issueCertificate(authority, { ...csr.value, nowMs: NOW, lifetimeMs: HOUR, ...more });
+  return issueCertificate(ca, { ...csr.value, nowMs: NOW, lifetimeMs: HOUR, ...more });
 }
 
 interface Forged {
@@ -49,14 +49,14 @@ interface Forged {
 }
 
 /** A certificate that issueCertificate would never make. */
-async function forge(authority: Authority, parts: Forged): Promise<string> {
+async function forge(ca: CaKeyPair, parts: Forged): Promise<string> {
   const keys = (await crypto.subtle.generateKey(P256, true, ["sign", "verify"])) as CryptoKeyPair;
-  const der = readPem(authority.keyPem, "PRIVATE KEY") ?? new Uint8Array();
+  const der = readPem(ca.keyPem, "PRIVATE KEY") ?? new Uint8Array();
   const key = parts.key ?? (await crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]));
   const certificate = await x509.X509CertificateGenerator.create({
     serialNumber: "41",
     subject: "O=Forged",
-    issuer: new x509.X509Certificate(authority.certificatePem).subject,
+    issuer: new x509.X509Certificate(ca.certificatePem).subject,
     notBefore: new Date(NOW - HOUR),
     notAfter: new Date(NOW + HOUR),
     publicKey: keys.publicKey,
@@ -89,20 +89,20 @@ test("a leaf under intermediate and root proves its SPIFFE ID, with or without t
 
 test("a chain that held is judged anew once a time, a root, the domain or the use is another", async () => {
   const chain = [await leafOf(), intermediate.certificatePem];
-  const held = { ok: true, value: ID } as const;
+  const valid = { ok: true, value: ID } as const;
   const other = await createRoot(request);
   const another = { trustDomain: "other.test", roots: trust.roots };
   const untrusted = { trustDomain: "mesh.test", roots: [other.certificatePem] };
-  for (let turn = 0; turn < 2; turn++) {
-    expect(await verifyChain(chain, trust, NOW)).toEqual(held);
+  for (let i = 0; i < 2; i++) {
+    expect(await verifyChain(chain, trust, NOW)).toEqual(valid);
     expect((await verifyChain(chain, trust, NOW + 2 * HOUR)).ok).toBe(false);
-    expect(await verifyChain(chain, trust, NOW)).toEqual(held);
+    expect(await verifyChain(chain, trust, NOW)).toEqual(valid);
     expect((await verifyChain(chain, trust, NOW - HOUR)).ok).toBe(false);
-    expect(await verifyChain(chain, trust, NOW)).toEqual(held);
+    expect(await verifyChain(chain, trust, NOW)).toEqual(valid);
     expect((await verifyChain(chain, untrusted, NOW)).ok).toBe(false);
-    expect(await verifyChain(chain, trust, NOW)).toEqual(held);
+    expect(await verifyChain(chain, trust, NOW)).toEqual(valid);
     expect((await verifyChain(chain, another, NOW)).ok).toBe(false);
-    expect(await verifyChain(chain, trust, NOW)).toEqual(held);
+    expect(await verifyChain(chain, trust, NOW)).toEqual(valid);
     expect((await verifyChain(chain.slice(0, 1), trust, NOW)).ok).toBe(false);
   }
 });

@@ -29,7 +29,7 @@ export type ChainRefusal =
 
 export type LeafUse = "server" | "client" | "any";
 
-interface Held {
+interface VerifiedChain {
   readonly identity: string;
   readonly fromMs: number;
   readonly untilMs: number;
@@ -37,15 +37,15 @@ interface Held {
 
 /** Chains that held, and while they do; the one used last at the end. A server signs every change with the same one for hours, and to
  *  read it takes longer than all else that an agent does with a change. Between two changes the agent's own identities are renewed. */
-const held = new Map<string, Held>();
-const HELD_MAX = 4;
+const verified = new Map<string, VerifiedChain>();
+const VERIFIED_MAX = 4;
 
-function hold(question: string, answer: Held): void {
-  held.delete(question);
-  held.set(question, answer);
-  for (const oldest of held.keys()) {
-    if (held.size <= HELD_MAX) return;
-    held.delete(oldest);
+function remember(cacheKey: string, chain: VerifiedChain): void {
+  verified.delete(cacheKey);
+  verified.set(cacheKey, chain);
+  for (const oldest of verified.keys()) {
+    if (verified.size <= VERIFIED_MAX) return;
+    verified.delete(oldest);
   }
 }
 
@@ -57,10 +57,10 @@ export async function verifyChain(
   use: LeafUse = "any",
 ): Promise<Result<string, ChainRefusal>> {
   if (chainPem.length > CHAIN_LENGTH_MAX) return err("chain_too_long");
-  const question = JSON.stringify([chainPem, trust.roots, trust.trustDomain, use]);
-  const known = held.get(question);
+  const cacheKey = JSON.stringify([chainPem, trust.roots, trust.trustDomain, use]);
+  const known = verified.get(cacheKey);
   if (known !== undefined && known.fromMs <= nowMs && nowMs <= known.untilMs) {
-    hold(question, known);
+    remember(cacheKey, known);
     return ok(known.identity);
   }
   const chain = readCertificates(chainPem);
@@ -76,7 +76,7 @@ export async function verifyChain(
     const refusal =
       (await checkPath(path.value, trust.trustDomain)) ?? checkTimes(path.value, nowMs);
     if (refusal !== undefined) return err(refusal);
-    hold(question, { identity: identity.value, ...validity(path.value) });
+    remember(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
   } catch {
     return err("malformed"); // The ASN.1 reader reads extensions late, and throws on what it cannot read.

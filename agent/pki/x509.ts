@@ -15,22 +15,22 @@ export const BACKDATE_MS = 300_000;
 export const CSR_BYTES_MAX = 8_192;
 
 /** A signing certificate and its key. */
-export interface Authority {
+export interface CaKeyPair {
   readonly certificatePem: string;
   /** PKCS#8, PEM. */
   readonly keyPem: string;
 }
 
-export interface AuthorityRequest {
+export interface CaRequest {
   readonly trustDomain: string;
   readonly nowMs: number;
   readonly lifetimeMs: number;
 }
 
 /** Self-signed; signs intermediates only (path length 1). */
-export async function createRoot(request: AuthorityRequest): Promise<Authority> {
+export async function createRoot(request: CaRequest): Promise<CaKeyPair> {
   const keys = await makeKeys();
-  const name = authorityName("root", request.trustDomain);
+  const name = caName("root", request.trustDomain);
   const certificate = await x509.X509CertificateGenerator.create({
     serialNumber: makeSerial(),
     subject: name,
@@ -40,7 +40,7 @@ export async function createRoot(request: AuthorityRequest): Promise<Authority> 
     signingKey: keys.privateKey,
     signingAlgorithm: P256,
     extensions: [
-      ...authorityExtensions(request.trustDomain, 1),
+      ...caExtensions(request.trustDomain, 1),
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
     ],
   });
@@ -51,22 +51,19 @@ export async function createRoot(request: AuthorityRequest): Promise<Authority> 
 }
 
 /** Signs leaves only (path length 0). Ends with its root at the latest. */
-export async function createIntermediate(
-  root: Authority,
-  request: AuthorityRequest,
-): Promise<Authority> {
+export async function createIntermediate(root: CaKeyPair, request: CaRequest): Promise<CaKeyPair> {
   const keys = await makeKeys();
-  const issuer = await openAuthority(root);
+  const issuer = await parseCa(root);
   const certificate = await x509.X509CertificateGenerator.create({
     serialNumber: makeSerial(),
-    subject: authorityName("intermediate", request.trustDomain),
+    subject: caName("intermediate", request.trustDomain),
     issuer: issuer.certificate.subjectName.toJSON(),
     ...validity(request.nowMs, request.lifetimeMs, issuer.certificate.notAfter.getTime()),
     publicKey: keys.publicKey,
     signingKey: issuer.key,
     signingAlgorithm: P256,
     extensions: [
-      ...authorityExtensions(request.trustDomain, 0),
+      ...caExtensions(request.trustDomain, 0),
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
       issuer.keyIdentifier,
     ],
@@ -96,11 +93,8 @@ export interface LeafRequest {
 }
 
 /** PEM of the leaf alone: what is presented is [leaf, intermediate]. Ends with its issuer at the latest. */
-export async function issueCertificate(
-  authority: Authority,
-  request: LeafRequest,
-): Promise<string> {
-  const issuer = await openAuthority(authority);
+export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Promise<string> {
+  const issuer = await parseCa(ca);
   const { identity, dns = [], ips = [], isServer = true, isClient = true } = request;
   const others = [
     ...dns.map((value) => ({ type: "dns" as const, value })),
@@ -207,7 +201,7 @@ export function onlySpiffeId(extensions: readonly X509.Extension[]): string | un
   return uri;
 }
 
-interface OpenAuthority {
+interface ParsedCa {
   readonly certificate: X509.X509Certificate;
   readonly key: CryptoKey;
   /** The same key, for writeLeaf(). */
@@ -218,22 +212,22 @@ interface OpenAuthority {
 }
 
 /** Parsing an authority costs more than a signature. */
-const opened = new WeakMap<Authority, OpenAuthority>();
+const opened = new WeakMap<CaKeyPair, ParsedCa>();
 
-async function openAuthority(authority: Authority): Promise<OpenAuthority> {
-  const known = opened.get(authority);
+async function parseCa(ca: CaKeyPair): Promise<ParsedCa> {
+  const known = opened.get(ca);
   if (known !== undefined) return known;
-  const der = readPem(authority.keyPem, "PRIVATE KEY");
+  const der = readPem(ca.keyPem, "PRIVATE KEY");
   if (der === undefined) throw new Error("the authority's key is no PKCS#8 PEM");
-  const certificate = new x509.X509Certificate(authority.certificatePem);
+  const certificate = new x509.X509Certificate(ca.certificatePem);
   const open = {
     certificate,
     key: await crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]),
-    leafKey: createPrivateKey(authority.keyPem),
+    leafKey: createPrivateKey(ca.keyPem),
     name: new Uint8Array(certificate.subjectName.toArrayBuffer()),
     keyIdentifier: await x509.AuthorityKeyIdentifierExtension.create(certificate.publicKey),
   };
-  opened.set(authority, open);
+  opened.set(ca, open);
   return open;
 }
 
@@ -251,13 +245,13 @@ function makeSerial(): string {
 }
 
 /** Names differ for each authority, so that a chain is never built over the wrong one. */
-const authorityName = (role: string, trustDomain: string): X509.JsonName => [
+const caName = (role: string, trustDomain: string): X509.JsonName => [
   { O: ["Ironmesh"] },
   { CN: [`${role} ${randomBytes(4).toString("hex")} of ${trustDomain}`.slice(0, 64)] },
 ];
 
 /** A signing certificate's SPIFFE ID is its trust domain's, without a path (X509-SVID 3.1). */
-const authorityExtensions = (trustDomain: string, pathLength: number): X509.Extension[] => [
+const caExtensions = (trustDomain: string, pathLength: number): X509.Extension[] => [
   new x509.BasicConstraintsExtension(true, pathLength, true),
   new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
   new x509.SubjectAlternativeNameExtension([{ type: "url", value: `spiffe://${trustDomain}` }]),

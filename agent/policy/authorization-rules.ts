@@ -1,26 +1,26 @@
 // What AuthorizationPolicy resources compile to, for one local port: part of the snapshot. Data only.
 
-import type { Authority } from "./ext-authz-provider.ts";
-import type { PolicyReach } from "./listener-clients.ts";
+import type { ExtAuthzProvider } from "./ext-authz-provider.ts";
+import type { PolicyScope } from "./policy-scope.ts";
 
 /** DENY is looked at first, then ALLOW; no ALLOW policy at all: allowed (Istio's order). */
 export interface Authorization {
   readonly deny: readonly AuthorizationRules[];
   readonly allow: readonly AuthorizationRules[];
   /** Asked before all others, in this order; each must let pass what its policies match. Undefined: there are none. */
-  readonly outside?: readonly OutsideRules[] | undefined;
+  readonly outside?: readonly ExtAuthzRules[] | undefined;
   /** They decide nothing: what matches is logged and counted. Undefined: there are none. */
   readonly audit?: readonly AuthorizationRules[] | undefined;
   /** What would hold if the dry runs among the policies were enforced too. Undefined: there are none. */
   readonly dryRun?: Authorization | undefined;
 }
 
-export interface OutsideRules {
-  readonly authority: Authority;
+export interface ExtAuthzRules {
+  readonly provider: ExtAuthzProvider;
   readonly policies: readonly AuthorizationRules[];
 }
 
-export interface AuthorizationRules extends PolicyReach {
+export interface AuthorizationRules extends PolicyScope {
   /** `NAMESPACE/NAME`, shown to who is refused. */
   readonly policy: string;
   /** The provider that a policy of action CUSTOM names, where there is none of that name. */

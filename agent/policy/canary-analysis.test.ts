@@ -2,7 +2,13 @@
 // the figures.
 import { describe, expect, test } from "bun:test";
 import { stoppedAfter, type Version } from "../../test/support/policy/canary-traffic.ts";
-import { GROUP_SIZE, type Group, judge, latencyOfShare, latencyPlace } from "./canary-analysis.ts";
+import {
+  evaluateCanary,
+  GROUP_SIZE,
+  type Group,
+  latencyIndex,
+  latencyQuantile,
+} from "./canary-analysis.ts";
 
 const SEEDS = process.env["IRONMESH_TIER"] === "full" ? 300 : 15;
 const seeds = Array.from({ length: SEEDS }, (_, i) => i + 1);
@@ -29,15 +35,15 @@ test("a new version that does as the old one is not stopped, however both fail",
     for (const spread of [0.3, 1.2])
       for (const seed of seeds.slice(0, 100)) {
         const version = { fails, medianMs: 20, spread };
-        const trial = { seed, share: 0.5, before: version, now: version, requestsMax: 4_000 };
-        expect(stoppedAfter(trial)).toBeUndefined();
+        const simulation = { seed, share: 0.5, before: version, now: version, requestsMax: 4_000 };
+        expect(stoppedAfter(simulation)).toBeUndefined();
       }
 });
 
 const group = (requests: number, failed = 0, ms = 20): Group => {
   const counts = new Array<number>(GROUP_SIZE).fill(0);
   counts[0] = failed;
-  counts[latencyPlace(ms)] = requests;
+  counts[latencyIndex(ms)] = requests;
   return counts;
 };
 
@@ -65,15 +71,15 @@ test.each<[string, Group, Group, unknown]>([
   ["a tenth of the latency", group(900), group(100, 0, 2), { is: "go_on" }],
   ["latencies too small to tell", group(900, 0, 0.1), group(100, 0, 1.9), { is: "go_on" }],
 ])("the verdict on %s", (_what, before, now, expected) => {
-  expect(judge(before, now, 100)).toEqual(expected as ReturnType<typeof judge>);
+  expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
 });
 
 test("latencies are counted in buckets, whose ends are told", () => {
   for (const ms of [0, 1.9, 2, 3, 47, 1_000, 15_000]) {
-    const told = latencyOfShare(group(10, 0, ms), 0.95) ?? 0;
-    expect(told).toBeGreaterThanOrEqual(ms);
-    expect(told).toBeLessThanOrEqual(Math.max(3, ms * 1.5));
+    const estimate = latencyQuantile(group(10, 0, ms), 0.95) ?? 0;
+    expect(estimate).toBeGreaterThanOrEqual(ms);
+    expect(estimate).toBeLessThanOrEqual(Math.max(3, ms * 1.5));
   }
-  expect(latencyPlace(1e9)).toBe(GROUP_SIZE - 1);
-  expect(latencyOfShare(group(0), 0.95)).toBeUndefined();
+  expect(latencyIndex(1e9)).toBe(GROUP_SIZE - 1);
+  expect(latencyQuantile(group(0), 0.95)).toBeUndefined();
 });

@@ -15,7 +15,7 @@ export const GROUP_SIZE = FIRST_BUCKET + LATENCY_BUCKETS;
 export const NO_REQUESTS: Group = new Array(GROUP_SIZE).fill(0);
 
 /** Where in a group a latency is counted. */
-export const latencyPlace = (ms: number): number =>
+export const latencyIndex = (ms: number): number =>
   ms < 2 ? FIRST_BUCKET : Math.min(GROUP_SIZE - 1, 1 + Math.floor(2 * Math.log2(ms)));
 
 export type Verdict =
@@ -30,21 +30,21 @@ const TOLERATED_REFUSALS = 0.1;
 /** Fewer bad answers than these are chance, or one short trouble. */
 const BAD_MIN = 5;
 /** Logarithm of how much likelier the counts are if the new one is worse. */
-const SURE = 12;
-const DOUBT = 2.5;
+const ROLLBACK_EVIDENCE = 12;
+const PAUSE_EVIDENCE = 2.5;
 
 /** `requestsMin`: of the new one, before it may go on. */
-export function judge(before: Group, now: Group, requestsMin: number): Verdict {
-  const failures = outcomesOf(FAILED, TOLERATED_FAILURES, before, now);
-  if (failures > SURE) return { is: "return", because: "failures" };
-  const refusals = outcomesOf(REFUSED, TOLERATED_REFUSALS, before, now);
-  if (refusals > SURE) return { is: "return", because: "refusals" };
-  const latency = latencyOf(before, now);
-  if (latency > SURE) return { is: "return", because: "latency" };
+export function evaluateCanary(before: Group, now: Group, requestsMin: number): Verdict {
+  const failures = outcomeEvidence(FAILED, TOLERATED_FAILURES, before, now);
+  if (failures > ROLLBACK_EVIDENCE) return { is: "return", because: "failures" };
+  const refusals = outcomeEvidence(REFUSED, TOLERATED_REFUSALS, before, now);
+  if (refusals > ROLLBACK_EVIDENCE) return { is: "return", because: "refusals" };
+  const latency = latencyEvidence(before, now);
+  if (latency > ROLLBACK_EVIDENCE) return { is: "return", because: "latency" };
   if (requestsOf(now) < requestsMin || requestsOf(before) === 0)
     return { is: "pause", because: "few_requests" };
-  const isDoubtful = Math.max(failures, refusals, latency) > DOUBT;
-  return isDoubtful ? { is: "pause", because: "doubt" } : { is: "go_on" };
+  const isInconclusive = Math.max(failures, refusals, latency) > PAUSE_EVIDENCE;
+  return isInconclusive ? { is: "pause", because: "doubt" } : { is: "go_on" };
 }
 
 export function requestsOf(group: Group): number {
@@ -54,7 +54,7 @@ export function requestsOf(group: Group): number {
 }
 
 /** In milliseconds, as exact as the buckets are: the end of the one it falls into. Undefined: nothing was answered. */
-export function latencyOfShare(group: Group, share: number): number | undefined {
+export function latencyQuantile(group: Group, share: number): number | undefined {
   let left = share * requestsOf(group);
   if (left === 0) return undefined;
   for (let i = FIRST_BUCKET; i < GROUP_SIZE; i++) {
@@ -64,14 +64,14 @@ export function latencyOfShare(group: Group, share: number): number | undefined 
   return undefined;
 }
 
-function outcomesOf(place: number, tolerated: number, before: Group, now: Group): number {
+function outcomeEvidence(index: number, tolerated: number, before: Group, now: Group): number {
   const all = requestsOf(before);
-  const bad = Math.min(all, (before[place] ?? 0) + tolerated * all);
-  return evidence(bad, all, now[place] ?? 0, requestsOf(now));
+  const bad = Math.min(all, (before[index] ?? 0) + tolerated * all);
+  return evidence(bad, all, now[index] ?? 0, requestsOf(now));
 }
 
 /** The new one may be slower by a bucket: its share beyond each bound is held against the old one's share beyond the bound before. */
-function latencyOf(before: Group, now: Group): number {
+function latencyEvidence(before: Group, now: Group): number {
   const [all, allNow] = [requestsOf(before), requestsOf(now)];
   let most = 0;
   let slow = 0;

@@ -1,9 +1,14 @@
 // What a snapshot says of clusters and their endpoints: where they are, how they are reached and balanced, and what they may be asked for.
-import type { GatewayAddress, Http2Terms, KeepaliveTimes, OutsideTls } from "../base/net/net.ts";
+import type {
+  GatewayAddress,
+  Http2Options,
+  KeepaliveTimes,
+  TlsOrigination,
+} from "../base/net/net.ts";
 import type { Labels } from "./match/labels.ts";
 
 /** Bytes that an endpoint receives on a new connection before those of the client. */
-export type Greeting =
+export type Preamble =
   /** Where the client is, in the PROXY protocol. */
   | { readonly is: "proxy_header"; readonly version: 1 | 2 }
   /** Of opaque connections: HTTP's CONNECT. All further bytes go to `to`, `HOST:PORT`. */
@@ -40,8 +45,8 @@ export interface Cluster {
   readonly hashPlaces?: number | undefined;
   /** How endpoints without an agent are asked: in HTTP/2, or in what the client speaks. Absent: as the port says. */
   readonly speaks?: "http2" | "client" | undefined;
-  readonly http2?: Http2Terms | undefined;
-  readonly greeting?: Greeting | undefined;
+  readonly http2?: Http2Options | undefined;
+  readonly greeting?: Preamble | undefined;
   readonly limits: ClusterLimits;
   readonly outlier: OutlierPolicy | undefined;
   readonly slots: ClusterSlots;
@@ -49,7 +54,7 @@ export interface Cluster {
   readonly tls?: ClientTls | undefined;
 }
 
-export type ClientTls = Omit<OutsideTls, "serverName" | "alpn"> & {
+export type ClientTls = Omit<TlsOrigination, "serverName" | "alpn"> & {
   /** Absent: the Host of each request, and for what is no HTTP the service's own. */
   readonly serverName?: string | undefined;
 };
@@ -112,7 +117,7 @@ export interface AppPool {
   readonly limits: Partial<ClusterLimits>;
   /** The app is asked in HTTP/2 whatever its port says. */
   readonly speaks?: "http2" | undefined;
-  readonly http2?: Http2Terms | undefined;
+  readonly http2?: Http2Options | undefined;
   /** Shared by all callers. */
   readonly slots: ClusterSlots;
   readonly endpoint: EndpointSlots;
@@ -164,7 +169,7 @@ export interface Endpoint {
   /** Where its host is called as well; what goes there goes to `address`. */
   readonly otherAddresses?: readonly string[] | undefined;
   /** Those of all its addresses at which another program has the port. */
-  readonly takenAt?: readonly string[] | undefined;
+  readonly conflictAddresses?: readonly string[] | undefined;
   readonly port: number;
   readonly weight: number;
   /** How to reach it over the mesh wire; undefined: plaintext (no agent there, or DestinationRule tls DISABLE). */
@@ -184,7 +189,7 @@ export interface Endpoint {
 /** Every address that means this endpoint on `host`. One that `host` has itself means `host`: container bridges have the same on many hosts. What
  *  other programs have there is seen by `host` itself (HostView.taken). */
 export const addressesOf = (
-  { address, otherAddresses = [], takenAt = [], host: owner, mesh }: Endpoint,
+  { address, otherAddresses = [], conflictAddresses = [], host: owner, mesh }: Endpoint,
   host: { readonly name: string; readonly addresses: readonly string[] },
 ): readonly string[] => {
   // The same address may be another machine's in this host's network.
@@ -192,7 +197,7 @@ export const addressesOf = (
   return owner === host.name
     ? [address, ...otherAddresses]
     : [address, ...otherAddresses.filter((one) => !host.addresses.includes(one))].filter(
-        (one) => !takenAt.includes(one),
+        (one) => !conflictAddresses.includes(one),
       );
 };
 

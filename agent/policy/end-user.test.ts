@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import {
   compiled,
-  engineSays,
+  engineDecision,
+  explainQuery,
   OPAQUE,
   PAGE,
-  question,
   request,
 } from "../../test/support/policy/policy-calls.ts";
 import type { AuthorizationPolicySpec } from "../api/security/security.ts";
@@ -51,49 +51,49 @@ describe("requestPrincipals", () => {
 });
 
 describe("in a policy", () => {
-  const may = (spec: AuthorizationPolicySpec, claims?: Claims, asked = request()): boolean =>
-    engineSays(
+  const allows = (spec: AuthorizationPolicySpec, claims?: Claims, view = request()): boolean =>
+    engineDecision(
       compiled({ "default/a": spec }),
-      question(PAGE, { ...asked, user: claims && { claims } }),
+      explainQuery(PAGE, { ...view, user: claims && { claims } }),
     ).allowed;
   const when = (key: string, ...values: string[]): AuthorizationPolicySpec => ({
     rules: [{ when: [{ key: `request.auth.${key}`, values }] }],
   });
 
   test("claims match as text, or as one text of a list", () => {
-    expect(may(when("claims[sub]", "al*"), ALICE)).toBe(true);
-    expect(may(when("claims[groups]", "support"), ALICE)).toBe(true);
-    expect(may(when("claims[scope]", "write"), ALICE)).toBe(true);
-    expect(may(when("claims[address][city]", "Bonn"), ALICE)).toBe(true);
-    expect(may(when("audiences", "cart"), ALICE)).toBe(true);
-    expect(may(when("presenter", "web"), ALICE)).toBe(true);
-    expect(may(when("principal", "*/alice"), ALICE)).toBe(true);
+    expect(allows(when("claims[sub]", "al*"), ALICE)).toBe(true);
+    expect(allows(when("claims[groups]", "support"), ALICE)).toBe(true);
+    expect(allows(when("claims[scope]", "write"), ALICE)).toBe(true);
+    expect(allows(when("claims[address][city]", "Bonn"), ALICE)).toBe(true);
+    expect(allows(when("audiences", "cart"), ALICE)).toBe(true);
+    expect(allows(when("presenter", "web"), ALICE)).toBe(true);
+    expect(allows(when("principal", "*/alice"), ALICE)).toBe(true);
   });
 
   test("numbers, booleans and objects match nothing, and what is inherited is no claim", () => {
-    expect(may(when("claims[admin]", "*"), ALICE)).toBe(false);
-    expect(may(when("claims[groups]", "7"), ALICE)).toBe(false);
-    expect(may(when("claims[address]", "*"), ALICE)).toBe(false);
-    expect(may(when("claims[constructor][name]", "*"), ALICE)).toBe(false);
-    expect(may(when("claims[sub][length]", "*"), ALICE)).toBe(false);
+    expect(allows(when("claims[admin]", "*"), ALICE)).toBe(false);
+    expect(allows(when("claims[groups]", "7"), ALICE)).toBe(false);
+    expect(allows(when("claims[address]", "*"), ALICE)).toBe(false);
+    expect(allows(when("claims[constructor][name]", "*"), ALICE)).toBe(false);
+    expect(allows(when("claims[sub][length]", "*"), ALICE)).toBe(false);
   });
 
   test("without a token ALLOW admits nobody who is asked for one, and `notRequestPrincipals: *` denies", () => {
     const users = { from: [{ source: { requestPrincipals: ["*"] } }] };
-    expect(may({ rules: [users] })).toBe(false);
-    expect(may({ rules: [users] }, ALICE)).toBe(true);
-    const strangers = { from: [{ source: { notRequestPrincipals: ["*"] } }] };
-    expect(may({ action: "DENY", rules: [strangers] })).toBe(false);
-    expect(may({ action: "DENY", rules: [strangers] }, ALICE)).toBe(true);
-    expect(may(when("claims[sub]", "*"))).toBe(false);
+    expect(allows({ rules: [users] })).toBe(false);
+    expect(allows({ rules: [users] }, ALICE)).toBe(true);
+    const anonymous = { from: [{ source: { notRequestPrincipals: ["*"] } }] };
+    expect(allows({ action: "DENY", rules: [anonymous] })).toBe(false);
+    expect(allows({ action: "DENY", rules: [anonymous] }, ALICE)).toBe(true);
+    expect(allows(when("claims[sub]", "*"))).toBe(false);
   });
 
   test("an ALLOW rule about users never admits an opaque connection, a DENY rule refuses it", () => {
     const rules = [{ from: [{ source: { requestPrincipals: ["*"] } }] }];
-    const says = (spec: AuthorizationPolicySpec) =>
-      engineSays(compiled({ "default/a": spec }), question(PAGE, OPAQUE)).allowed;
-    expect(says({ rules })).toBe(false);
-    expect(says(when("claims[sub]", "*"))).toBe(false);
-    expect(says({ action: "DENY", rules })).toBe(false);
+    const isAllowed = (spec: AuthorizationPolicySpec) =>
+      engineDecision(compiled({ "default/a": spec }), explainQuery(PAGE, OPAQUE)).allowed;
+    expect(isAllowed({ rules })).toBe(false);
+    expect(isAllowed(when("claims[sub]", "*"))).toBe(false);
+    expect(isAllowed({ action: "DENY", rules })).toBe(false);
   });
 });

@@ -43,9 +43,12 @@ export function isPrincipalOf(pattern: string, { claims }: EndUser): boolean {
     if (pattern.startsWith("*")) return issuer !== "" && ends(subject, pattern);
     return pattern.endsWith("*") && begins(issuer, pattern) && subject !== "";
   }
-  const [of, who] = [pattern.slice(0, slash), pattern.slice(slash + 1)];
-  if (pattern.startsWith("*")) return ends(issuer, of) && subject === who;
-  return issuer === of && (who.endsWith("*") ? begins(subject, who) : subject === who);
+  const [issuerPattern, subjectPattern] = [pattern.slice(0, slash), pattern.slice(slash + 1)];
+  if (pattern.startsWith("*")) return ends(issuer, issuerPattern) && subject === subjectPattern;
+  return (
+    issuer === issuerPattern &&
+    (subjectPattern.endsWith("*") ? begins(subject, subjectPattern) : subject === subjectPattern)
+  );
 }
 
 export const isAnyPrincipal = (patterns: Patterns, user: EndUser | undefined): boolean =>

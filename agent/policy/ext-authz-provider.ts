@@ -1,6 +1,6 @@
 // An outside authority as the data path asks it: part of the snapshot. Data only.
 
-interface AnyAuthority {
+interface ExtAuthzCommon {
   /** The provider's, in the MeshConfig. */
   readonly name: string;
   /** Its service, as the host that clients dial. */
@@ -15,12 +15,12 @@ interface AnyAuthority {
     | undefined;
 }
 /** Envoy's ext_authz, in one of its forms; the lists are those of MeshConfig (agent/api/ironmesh/mesh-config.ts), with names in lower case. */
-export type Authority =
-  | (AnyAuthority & { readonly form: "grpc" })
-  | (AnyAuthority & {
+export type ExtAuthzProvider =
+  | (ExtAuthzCommon & { readonly form: "grpc" })
+  | (ExtAuthzCommon & {
       readonly form: "http";
       readonly pathPrefix: string;
-      readonly shown: readonly string[];
+      readonly includedHeaders: readonly string[];
       readonly added: readonly (readonly [name: string, value: string])[];
       readonly toUpstreamOnAllow: readonly string[];
       readonly toClientOnAllow: readonly string[];

@@ -1,7 +1,7 @@
 // Ports on which an agent takes clients of its own (Istio's Gateway), as the data path reads them.
-import type { TlsTerms } from "../base/net/tls-settings.ts";
+import type { TlsSettings } from "../base/net/tls-settings.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "./local-workload.ts";
-import { wildcardHolds } from "./match/hosts.ts";
+import { wildcardMatches } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
 
 export interface GatewayPort {
@@ -55,7 +55,7 @@ export interface GatewayTlsServer {
   /** Lower case: names, `*.x` for all below x, `*-x` for all that end so, `*` for all and for clients that ask for none. */
   readonly serverNames: readonly string[];
   /** Absent: what clients say passes as it comes. */
-  readonly terms?: TlsTerms | undefined;
+  readonly terms?: TlsSettings | undefined;
   readonly serves: GatewayHttp | GatewayTcp;
   /** A connection to another server is not for its hosts, as the Gateway API wants it. */
   readonly isApart?: true | undefined;
@@ -93,7 +93,7 @@ export function tlsServerFor(
   for (const server of servers)
     for (const host of server.serverNames) {
       if (host === name) return server;
-      if (host.length <= length || !wildcardHolds(host, name ?? "")) continue;
+      if (host.length <= length || !wildcardMatches(host, name ?? "")) continue;
       found = server;
       length = host.length;
     }

@@ -1,8 +1,8 @@
 // What RequestAuthentication resources compile to, for one workload: part of the snapshot. Data only.
-import type { PolicyReach } from "./listener-clients.ts";
+import type { PolicyScope } from "./policy-scope.ts";
 
 /** How one issuer's tokens are found, verified and passed on. A token must satisfy one rule of those that look where it stands. */
-export interface TokenRule extends PolicyReach {
+export interface TokenRule extends PolicyScope {
   /** `NAMESPACE/NAME` of the resource, and the rule in it: `spec.jwtRules[0]`. */
   readonly policy: string;
   readonly path: string;
@@ -11,14 +11,14 @@ export interface TokenRule extends PolicyReach {
   /** As bareAudience() has them. Absent: any. */
   readonly audiences?: readonly string[] | undefined;
   readonly keys: KeySource;
-  readonly from: readonly TokenPlace[];
+  readonly from: readonly TokenLocation[];
   /** The app gets the token too. */
   readonly isForwarded?: true | undefined;
   /** Lower case, as the names in `claimHeaders`. */
   readonly payloadHeader?: string | undefined;
   readonly claimHeaders?: readonly ClaimHeader[] | undefined;
   /** Claims that are several words in one text. */
-  readonly wordClaims: readonly string[];
+  readonly spaceDelimitedClaims: readonly string[];
 }
 
 export type KeySource =
@@ -26,7 +26,7 @@ export type KeySource =
   /** A key set, or an issuer's discovery document that names one. */
   | { readonly is: "url"; readonly url: string; readonly timeoutMs: number };
 
-export type TokenPlace =
+export type TokenLocation =
   /** `name` and `prefix` in lower case; a prefix is compared without regard to case. */
   | { readonly is: "header"; readonly name: string; readonly prefix: string }
   | { readonly is: "param"; readonly name: string }

@@ -1,7 +1,7 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
 import type { ReadinessProbe } from "../api/schema/probe.ts";
-import type { TlsTerms } from "../base/net/tls-settings.ts";
-import type { TaskPlaces } from "../base/task-mark.ts";
+import type { TlsSettings } from "../base/net/tls-settings.ts";
+import type { TaskLocations } from "../base/task-mark.ts";
 import type { Authorization, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool } from "./clusters.ts";
 import type { TokenRule } from "./jwt-rules.ts";
@@ -11,7 +11,7 @@ import type { Telemetry } from "./telemetry.ts";
 export type OutboundPolicy = "allow_any" | "registry_only";
 
 /** What a client sees of the mesh. */
-export interface Sight {
+export interface SidecarScope {
   /** Ports of services that it does not see (hiddenKey). Absent: it sees all. */
   readonly hides?: readonly number[] | undefined;
   /** Absent: as for the whole mesh. */
@@ -19,7 +19,7 @@ export interface Sight {
 }
 
 /** A process group on this host that backs services. */
-export interface LocalWorkload extends Sight {
+export interface LocalWorkload extends SidecarScope {
   readonly name: string;
   readonly namespace: string;
   readonly identity: string;
@@ -28,7 +28,7 @@ export interface LocalWorkload extends Sight {
   /** Who its processes are, as the redirect rules match them. */
   readonly selector: ProcessSelector;
   /** Absent: it is no task of a TaskWorkload. */
-  readonly task?: TaskPlaces | undefined;
+  readonly task?: TaskLocations | undefined;
   /** Its own outbound listener on 127.0.0.1 and ::1; stable for the workload on this host. */
   readonly outboundPort: number;
   readonly ports: readonly InboundPort[];
@@ -135,7 +135,7 @@ export interface MtlsSource {
   readonly selects: boolean;
 }
 
-export interface AppPlace {
+export interface AppEndpoint {
   readonly address?: string;
   readonly port: number;
   /** For calls to this address alone. Absent: to all. */
@@ -148,7 +148,7 @@ export interface InboundPort {
   readonly appAddress: string;
   readonly appPort: number;
   /** Where the app is instead, by a Sidecar's word. `address`: absent where it is dialled at the address that its caller dialled; or `unix://PATH`. */
-  readonly leadsTo?: AppPlace | undefined;
+  readonly defaultEndpoint?: AppEndpoint | undefined;
   /** Absent: as many connections and requests as come. */
   readonly pool?: AppPool | undefined;
   readonly protocol: Protocol;
@@ -161,7 +161,7 @@ export interface InboundPort {
   /** The app terminates TLS: `connection.sni` is what its clients' ClientHello names. */
   readonly isTls?: true | undefined;
   /** How the agent ends the TLS of callers, who come without mTLS. Absent: the app gets what they say. */
-  readonly endsTls?: TlsTerms | undefined;
+  readonly endsTls?: TlsSettings | undefined;
   /** Proxies before the app that may say where a request began. Absent: none. */
   readonly trustedProxies?: number | undefined;
   /** The app gets connections in plaintext while no agent runs. Absent: nobody gets through then. */

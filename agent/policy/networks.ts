@@ -1,10 +1,10 @@
 // Which hosts reach each other only by a gateway between networks, and which calls it passes on.
 import { parseServerName } from "../api/session/mesh-wire.ts";
 import type { NetworkGateway } from "../api/session/session.ts";
-import { meshHost, wildcardHolds } from "./match/hosts.ts";
+import { meshHost, wildcardMatches } from "./match/hosts.ts";
 
 /** Whether hosts of `from` reach those of `to` only by a gateway. As in Istio, a network without any is reached directly. */
-export const areApart = (
+export const needsGateway = (
   from: string | undefined,
   to: string | undefined,
   gateways: readonly Pick<NetworkGateway, "network">[],
@@ -31,11 +31,11 @@ export function isExposed(
       : [host];
   return hosts.some((text) => {
     const [pattern = "", only = "*"] = text.toLowerCase().split("/").reverse();
-    const isMeant = (one: string): boolean => pattern === one || wildcardHolds(pattern, one);
-    return (only === "*" || only === namespace) && names.some(isMeant);
+    const matchesName = (one: string): boolean => pattern === one || wildcardMatches(pattern, one);
+    return (only === "*" || only === namespace) && names.some(matchesName);
   });
 }
 
 /** A peer of another network, whose connection a gateway has passed on. */
-export const isByGateway = ({ serverName }: { readonly serverName: string }): boolean =>
+export const isViaGateway = ({ serverName }: { readonly serverName: string }): boolean =>
   parseServerName(serverName)?.host !== undefined;

@@ -66,11 +66,11 @@ export function withRows(
   const records = new Map<number, Int32Array[]>();
   const index = new Map<number, number[]>();
   const recordsAt = (id: number): Int32Array[] =>
-    remembered(records, id, () =>
+    getOrCreate(records, id, () =>
       recordsIn(table?.records ?? [], id).filter((record) => !gone.has(idOf(record))),
     );
   const indexAt = (hash: number): number[] =>
-    remembered(index, hash, () => withoutIds(wordsOf(table?.index ?? [], hash), gone));
+    getOrCreate(index, hash, () => withoutIds(wordsOf(table?.index ?? [], hash), gone));
   for (const { id, keys } of removed) {
     recordsAt(id);
     for (const key of keys) indexAt(hashOfText(key));
@@ -121,7 +121,7 @@ function withoutIds(words: Int32Array, gone: ReadonlySet<number>): number[] {
   return kept;
 }
 
-function remembered<T>(byBucket: Map<number, T>, number: number, make: () => T): T {
+function getOrCreate<T>(byBucket: Map<number, T>, number: number, make: () => T): T {
   const value = byBucket.get(number & (BUCKETS - 1)) ?? make();
   byBucket.set(number & (BUCKETS - 1), value);
   return value;

@@ -1,7 +1,7 @@
 // What the threads of an agent tell each other of host names that endpoints have: one looks them up, the main thread keeps the last good
 // answer, all dial what it says.
 
-export type NameNews =
+export type ResolutionEvent =
   | {
       readonly is: "answered";
       readonly name: string;
@@ -17,10 +17,10 @@ export type NameNews =
   | { readonly is: "unused"; readonly name: string };
 
 /** Of one name, as all threads are told. */
-export interface ToldName {
+export interface ResolvedHost {
   readonly name: string;
   /** By place: an address keeps its place, and so its counters, from answer to answer. Undefined: the name is not looked up any more. */
-  readonly places: readonly (string | undefined)[] | undefined;
+  readonly positions: readonly (string | undefined)[] | undefined;
   /** What a logical name stands for. */
   readonly first: string | undefined;
 }

@@ -12,7 +12,7 @@ export const COUNTER = {
   /** The same of the old version. */
   waitingBefore: 2,
   /** Requests that the new version has answered. */
-  answered: 3,
+  responded: 3,
   before: 4,
   now: 4 + GROUP_SIZE,
   /** Both groups, as they were when the guard last began anew. */
@@ -27,11 +27,11 @@ export interface RolloutCounts {
 }
 
 /** Since the step began on this host. */
-export function countsOf({ slots: places }: Rollout, slots: Slots): RolloutCounts {
+export function countsOf({ slots: indices }: Rollout, slots: Slots): RolloutCounts {
   const read = (from: number): number[] =>
-    places.slice(from, from + GROUP_SIZE).map((slot) => slots.read(slot));
+    indices.slice(from, from + GROUP_SIZE).map((slot) => slots.read(slot));
   return {
-    isStopped: slots.read(places[COUNTER.stopped] ?? 0) !== 0,
+    isStopped: slots.read(indices[COUNTER.stopped] ?? 0) !== 0,
     before: read(COUNTER.before),
     now: read(COUNTER.now),
   };

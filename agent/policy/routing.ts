@@ -73,12 +73,12 @@ export interface ForwardAction {
   readonly rewrite: Rewrite | undefined;
   readonly fault: Fault | undefined;
   /** Destinations that get a copy of so many requests. Absent: none. */
-  readonly mirrors?: readonly Mirror[] | undefined;
+  readonly mirrors?: readonly MirrorPolicy[] | undefined;
   /** Absent: pages of other origins are the app's matter. */
   readonly cors?: CorsPolicy | undefined;
 }
 
-export interface Mirror {
+export interface MirrorPolicy {
   /** As Destination's. */
   readonly cluster: number | undefined;
   readonly percent: number;
@@ -147,7 +147,7 @@ export interface RetryPolicy {
   /** A retry may go where a try has failed. */
   readonly mayRepeat?: true | undefined;
   /** Retries go to endpoints farther away, where those near by keep failing. */
-  readonly leavesPlaces?: true | undefined;
+  readonly retriesRemoteLocalities?: true | undefined;
 }
 export type RetryCondition =
   | "5xx"

@@ -3,10 +3,10 @@
 // Numbers that must hold per agent live in shared slots (base/slots.ts); their indices are part of the snapshot and stay
 // the same for the same cluster and endpoint from one snapshot to the next (SlotBook in compile.ts).
 
-import type { ClosedPart } from "../api/session/session.ts";
+import type { FailClosedResource } from "../api/session/session.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
-import type { LocalWorkload, OutboundPolicy, Protocol, Sight } from "./local-workload.ts";
+import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
 import type { PackedTable } from "./packed-table.ts";
 import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
 import type { Telemetry } from "./telemetry.ts";
@@ -43,7 +43,7 @@ export interface Snapshot {
   /** From the next start on. Absent: one a core. */
   readonly dataThreads?: number | undefined;
   /** Resources that this version knows only in part; absent: none. */
-  readonly closed?: readonly ClosedPart[] | undefined;
+  readonly failClosed?: readonly FailClosedResource[] | undefined;
 }
 
 /** See agent/policy/lookup/snapshot-parts.ts. No service in a part has a UDP port, blocks of addresses or a wildcard host. */
@@ -64,13 +64,13 @@ export interface SnapshotParts {
 }
 
 /** What it sees is what programs of no workload do. */
-export interface HostView extends Sight {
+export interface HostView extends SidecarScope {
   readonly name: string;
   /** SPIFFE ID that speaks for processes of no workload. */
   readonly identity: string;
   readonly addresses: readonly string[];
   /** Where another program listens than the workload that declared the port (agent/base/net/listen-address.ts). Seen by the agent, not compiled; absent: nowhere. */
-  readonly taken?: readonly string[] | undefined;
+  readonly portConflicts?: readonly string[] | undefined;
   /** For programs of no workload. Absent: no resource asks for any. */
   readonly telemetry?: Telemetry | undefined;
 }

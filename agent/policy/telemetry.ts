@@ -47,7 +47,7 @@ export interface Tracing {
   /** 0 to 100, of the requests for which no earlier hop decided. */
   readonly percent: number;
   /** Sampled traces a second that callers without an identity may bring. Absent: the default of the role. */
-  readonly outsidePerSecond?: number | undefined;
+  readonly externalPerSecond?: number | undefined;
   /** The next hop always gets these headers. */
   readonly formats: readonly ("W3C" | "B3" | "B3_SINGLE")[];
   readonly tags: readonly CustomTag[];

@@ -21,7 +21,7 @@ export class TextPacker {
     this.#start = dictionary.length;
     this.#window = Uint8Array.from(dictionary);
     this.#previous = new Int32Array(dictionary.length);
-    this.#note(this.#preset, 0, dictionary.length - 3);
+    this.#indexRange(this.#preset, 0, dictionary.length - 3);
   }
 
   pack(text: string): Uint8Array {
@@ -31,7 +31,7 @@ export class TextPacker {
     writeNumber(out, end - this.#start);
     let literals = this.#start;
     for (let at = this.#start; at <= end; ) {
-      const from = at + MATCH_MIN <= end ? this.#bestPlace(at, end) : -1;
+      const from = at + MATCH_MIN <= end ? this.#bestMatch(at, end) : -1;
       const length = from < 0 ? 0 : matchLength(window, from, at, end);
       if (length > 0 || at === end) {
         writeNumber(out, at - literals);
@@ -41,7 +41,7 @@ export class TextPacker {
         literals = at + length;
       }
       const next = at + Math.max(1, length);
-      this.#note(this.#last, at, Math.min(next, end - 3));
+      this.#indexRange(this.#last, at, Math.min(next, end - 3));
       at = next;
     }
     return Uint8Array.from(out);
@@ -61,7 +61,7 @@ export class TextPacker {
     return this.#start + written;
   }
 
-  #note(last: Int32Array, from: number, to: number): void {
+  #indexRange(last: Int32Array, from: number, to: number): void {
     const [window, previous] = [this.#window, this.#previous];
     for (let at = from; at < to; at++) {
       const hash = hashAt(window, at);
@@ -71,7 +71,7 @@ export class TextPacker {
   }
 
   /** -1: no earlier place matches far enough. */
-  #bestPlace(at: number, end: number): number {
+  #bestMatch(at: number, end: number): number {
     const window = this.#window;
     let best = -1;
     let longest = MATCH_MIN - 1;

@@ -25,12 +25,12 @@ const MALFORMED = { is: "malformed" } as const;
 describe("real clients", () => {
   let server: net.Server;
   let port: number;
-  let heard: (bytes: Buffer) => void;
+  let onBytes: (bytes: Buffer) => void;
   beforeAll(async () => {
     server = net.createServer((socket) => {
       socket.on("error", () => {});
       socket.once("data", (bytes: Buffer) => {
-        heard(bytes);
+        onBytes(bytes);
         socket.destroy();
       });
     });
@@ -41,7 +41,7 @@ describe("real clients", () => {
 
   const helloOf = (options: tls.ConnectionOptions): Promise<Buffer> =>
     new Promise((resolve) => {
-      heard = resolve;
+      onBytes = resolve;
       tls.connect({ host: "127.0.0.1", port, ...options }).on("error", () => {});
     });
 
@@ -91,15 +91,15 @@ test("nothing changes before as many bytes came as it says it needs", () => {
         if (at < whole.length) records.push(...record(whole.slice(at, at + size)));
         at += size;
       }
-      let looks = 0;
-      for (let end = 0; ; looks++) {
+      let attempts = 0;
+      for (let end = 0; ; attempts++) {
         const found = read(records.slice(0, end));
         if (found.is !== "need_more") break;
         expect(found.bytes).toBeGreaterThan(end);
         expect(found.bytes).toBeLessThanOrEqual(records.length);
         end = found.bytes;
       }
-      expect(looks).toBeLessThan(3 * (sizes.length + 2) + 2);
+      expect(attempts).toBeLessThan(3 * (sizes.length + 2) + 2);
     }),
   );
 });
@@ -177,8 +177,8 @@ describe("what breaks the grammar is refused", () => {
     "SSL 2.0": [128, 46, 1, 3, 1],
     "a version of the future": [22, 4, 0, 0, 9],
   };
-  for (const [what, bytes] of Object.entries(cases))
-    test(what, () => expect(read(bytes)).toEqual(MALFORMED));
+  for (const [name, bytes] of Object.entries(cases))
+    test(name, () => expect(read(bytes)).toEqual(MALFORMED));
 });
 
 test("garbage never throws, and an answer never changes as more comes", () => {

@@ -88,15 +88,15 @@ test("thirty bytes are enough for all but the line of a request", () => {
 test("a piece that is not worth looking at would not have changed the answer", () => {
   const line = `GET /${"a".repeat(40)}?\xe4 HTTP/1.1\r\n`;
   const bytes = bytesOfLatin1(line);
-  let looks = 0;
-  let told: Detected = "need_more";
+  let attempts = 0;
+  let result: Detected = "need_more";
   for (let end = 1; end <= bytes.length; end++) {
     const found = detect(bytes, 0, end);
     if (isWorthDetecting(bytes, end - 1, end, end)) {
-      told = found;
-      looks++;
+      result = found;
+      attempts++;
     }
-    expect(found).toBe(told);
+    expect(found).toBe(result);
   }
-  expect([told, looks]).toEqual(["http1", 35]);
+  expect([result, attempts]).toEqual(["http1", 35]);
 });

@@ -9,8 +9,8 @@ import { PREFACE } from "./http2/frames/frame.ts";
 /** `line_begun`: more is needed too, of what looks like a request so far. */
 export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "line_begun";
 
-const word = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-const OPTIONS = word("options");
+const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
+const OPTIONS = ascii("options");
 /** Longer than any registered method (UPDATEREDIRECTREF). */
 const METHOD_BYTES_MAX = 20;
 /** A longer line is the app's to refuse. */

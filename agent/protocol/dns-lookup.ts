@@ -68,13 +68,17 @@ export function readLookup(
     return err("an answer that is none");
   }
   if (((message[2] as number) & 2) !== 0) return err("truncated");
-  const found = follow(packet.answers ?? [], name.toLowerCase(), type);
+  const found = followAliases(packet.answers ?? [], name.toLowerCase(), type);
   if (found === undefined) return err("aliases that lead nowhere");
   return ok(found.addresses.length > 0 ? found : { addresses: [], ttlSeconds: absentFor(packet) });
 }
 
 /** From alias to alias; undefined: in a circle, or too many. */
-function follow(answers: readonly Answer[], name: string, type: AddressType): LookedUp | undefined {
+function followAliases(
+  answers: readonly Answer[],
+  name: string,
+  type: AddressType,
+): LookedUp | undefined {
   let owner = name;
   let ttlSeconds = Number.POSITIVE_INFINITY;
   for (let step = 0; step <= ALIASES_MAX; step++) {

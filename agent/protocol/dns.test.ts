@@ -2,36 +2,36 @@ import { describe, expect, test } from "bun:test";
 import { type DecodedPacket, decode, encode, type Packet, RECURSION_DESIRED } from "dns-packet";
 import fc from "fast-check";
 import {
-  type DnsAnswer,
   type DnsQuery,
+  type DnsResponse,
   frameForTcp,
   parseQuery,
   readTcpFrame,
-  writeAnswer,
+  writeResponse,
 } from "./dns.ts";
 
-function ask(packet: Packet): DnsQuery {
+function queryOf(packet: Packet): DnsQuery {
   const bytes = encode({ type: "query", id: 7, flags: RECURSION_DESIRED, ...packet });
   const parsed = parseQuery(bytes, 0, bytes.length);
   if (!parsed.ok) throw new Error(parsed.error);
   return parsed.value;
 }
-const answerTo = (query: DnsQuery, answer: DnsAnswer): DecodedPacket =>
-  decode(Buffer.from(writeAnswer(query, answer, "udp")));
-const addresses = (...list: string[]): DnsAnswer => ({
+const responseTo = (query: DnsQuery, reply: DnsResponse): DecodedPacket =>
+  decode(Buffer.from(writeResponse(query, reply, "udp")));
+const addresses = (...list: string[]): DnsResponse => ({
   is: "addresses",
   addresses: list,
   ttlSeconds: 5,
 });
 
-const A = ask({ questions: [{ type: "A", name: "ReViews.Default.mesh" }] });
+const A = queryOf({ questions: [{ type: "A", name: "ReViews.Default.mesh" }] });
 
 describe("a question", () => {
   test("is read in lower case, and remembered as asked", () => {
     expect(A).toMatchObject({
       id: 7,
       name: "reviews.default.mesh",
-      nameAsAsked: "ReViews.Default.mesh",
+      originalName: "ReViews.Default.mesh",
       type: "A",
       isPlain: true,
       isRecursionDesired: true,
@@ -41,7 +41,7 @@ describe("a question", () => {
   });
 
   test("may carry EDNS, whose size is kept below a path's MTU", () => {
-    const query = ask({
+    const query = queryOf({
       questions: [{ type: "AAAA", name: "a" }],
       additionals: [
         {
@@ -57,7 +57,7 @@ describe("a question", () => {
       ],
     });
     expect([query.type, query.hasEdns, query.udpBytesMax]).toEqual(["AAAA", true, 1232]);
-    expect(answerTo(query, addresses("fd00::1")).additionals?.[0]?.type).toBe("OPT");
+    expect(responseTo(query, addresses("fd00::1")).additionals?.[0]?.type).toBe("OPT");
   });
 
   test("with a dot inside a label is no plain name", () => {
@@ -73,7 +73,7 @@ describe("a question", () => {
       value: { name: "reviews.default.mesh", isPlain: false },
     });
     if (!parsed.ok) return;
-    const failure = Buffer.from(writeAnswer(parsed.value, { is: "server_failure" }, "udp"));
+    const failure = Buffer.from(writeResponse(parsed.value, { is: "server_failure" }, "udp"));
     expect(failure.subarray(12).equals(bytes.subarray(12))).toBe(true);
     expect(decode(failure)).toMatchObject({ id: 1, type: "response", rcode: "SERVFAIL" });
   });
@@ -96,33 +96,33 @@ describe("a question", () => {
 
 describe("an answer", () => {
   test("repeats the question letter for letter and gives the addresses", () => {
-    const answer = answerTo(A, addresses("240.0.0.1"));
-    expect(answer).toMatchObject({
+    const reply = responseTo(A, addresses("240.0.0.1"));
+    expect(reply).toMatchObject({
       id: 7,
       rcode: "NOERROR",
       flag_aa: true,
       flag_ra: true,
       flag_rd: true,
     });
-    expect(answer.questions?.[0]?.name).toBe("ReViews.Default.mesh");
-    expect(answer.answers).toMatchObject([{ type: "A", ttl: 5, data: "240.0.0.1" }]);
+    expect(reply.questions?.[0]?.name).toBe("ReViews.Default.mesh");
+    expect(reply.answers).toMatchObject([{ type: "A", ttl: 5, data: "240.0.0.1" }]);
   });
 
   test("can say that there is no such record, no such name, or that we failed", () => {
-    expect(answerTo(A, addresses())).toMatchObject({ rcode: "NOERROR", answers: [] });
-    expect(answerTo(A, { is: "no_such_name" })).toMatchObject({ rcode: "NXDOMAIN" });
-    expect(answerTo(A, { is: "server_failure" })).toMatchObject({ rcode: "SERVFAIL" });
-    const https = ask({ questions: [{ type: "UNKNOWN_65" as "A", name: "a.b" }] });
+    expect(responseTo(A, addresses())).toMatchObject({ rcode: "NOERROR", answers: [] });
+    expect(responseTo(A, { is: "no_such_name" })).toMatchObject({ rcode: "NXDOMAIN" });
+    expect(responseTo(A, { is: "server_failure" })).toMatchObject({ rcode: "SERVFAIL" });
+    const https = queryOf({ questions: [{ type: "UNKNOWN_65" as "A", name: "a.b" }] });
     expect(https.type).toBe("other");
-    const none = Buffer.from(writeAnswer(https, addresses("1.2.3.4"), "udp"));
+    const none = Buffer.from(writeResponse(https, addresses("1.2.3.4"), "udp"));
     expect(decode(none)).toMatchObject({ rcode: "NOERROR", answers: [] });
     expect(none.readUInt16BE(none.length - 4)).toBe(65);
   });
 
   test("too long for UDP is truncated, and whole over TCP", () => {
     const many = addresses(...Array.from({ length: 60 }, (_, i) => `10.0.0.${i}`));
-    expect(answerTo(A, many)).toMatchObject({ flag_tc: true, answers: [] });
-    expect(decode(Buffer.from(writeAnswer(A, many, "tcp"))).answers).toHaveLength(60);
+    expect(responseTo(A, many)).toMatchObject({ flag_tc: true, answers: [] });
+    expect(decode(Buffer.from(writeResponse(A, many, "tcp"))).answers).toHaveLength(60);
   });
 });
 
@@ -146,9 +146,9 @@ test("garbage never throws, and what is read can be answered", () => {
       const bytes = Uint8Array.from([...first, ...rest]);
       const parsed = parseQuery(bytes, 0, bytes.length);
       if (!parsed.ok) return;
-      const answer = writeAnswer(parsed.value, { is: "no_such_name" }, "udp");
-      expect(answer.slice(0, 2)).toEqual(bytes.slice(0, 2));
-      expect(answer.length).toBeLessThanOrEqual(parsed.value.udpBytesMax);
+      const reply = writeResponse(parsed.value, { is: "no_such_name" }, "udp");
+      expect(reply.slice(0, 2)).toEqual(bytes.slice(0, 2));
+      expect(reply.length).toBeLessThanOrEqual(parsed.value.udpBytesMax);
     }),
     { numRuns: 2000 },
   );

@@ -37,7 +37,7 @@ export interface DnsQuery {
   /** Lower case, without the final dot; the root is "". */
   readonly name: string;
   /** As asked: an answer repeats it letter for letter, since resolvers check that (draft-vixie-dnsext-dns0x20). */
-  readonly nameAsAsked: string;
+  readonly originalName: string;
   readonly type: DnsType;
   readonly typeNumber: number;
   /** False for a label with bytes other than letters, digits, - and _, and for classes other than IN: never a mesh name; forward it. */
@@ -75,7 +75,7 @@ export function parseQuery(
   return ok({
     id: message.readUInt16BE(0),
     name: labels.name.toLowerCase(),
-    nameAsAsked: labels.name,
+    originalName: labels.name,
     typeNumber: type,
     type: type === TYPE_A ? "A" : type === TYPE_AAAA ? "AAAA" : "other",
     isPlain: isInternet && labels.isPlain,
@@ -117,7 +117,7 @@ function readEdns(message: Buffer): OptAnswer | undefined | "malformed" {
   }
 }
 
-export type DnsAnswer =
+export type DnsResponse =
   /** Textual addresses of the query's own family; with none it is NODATA: the name exists, without such a record. */
   | { readonly is: "addresses"; readonly addresses: readonly string[]; readonly ttlSeconds: number }
   | { readonly is: "no_such_name" }
@@ -127,19 +127,19 @@ export type DnsAnswer =
 const RCODES = { addresses: 0, server_failure: 2, no_such_name: 3, refused: 5 } as const;
 
 /** The answer's bytes. Over UDP one that is longer than the client takes is truncated (TC), so that it asks again over TCP. */
-export function writeAnswer(
+export function writeResponse(
   query: DnsQuery,
-  answer: DnsAnswer,
+  response: DnsResponse,
   transport: "udp" | "tcp",
 ): Uint8Array {
-  if (!query.isPlain) return echo(query, RCODES[answer.is]);
+  if (!query.isPlain) return echo(query, RCODES[response.is]);
   const recursion = RECURSION_AVAILABLE | (query.isRecursionDesired ? RECURSION_DESIRED : 0);
   const packet: Packet = {
     id: query.id,
     type: "response",
-    flags: AUTHORITATIVE_ANSWER | recursion | RCODES[answer.is],
-    questions: [{ name: query.nameAsAsked, type: typeOf(query) }],
-    answers: answer.is === "addresses" ? recordsOf(query, answer) : [],
+    flags: AUTHORITATIVE_ANSWER | recursion | RCODES[response.is],
+    questions: [{ name: query.originalName, type: typeOf(query) }],
+    answers: response.is === "addresses" ? recordsOf(query, response) : [],
     additionals: query.hasEdns ? [OPT] : [],
   };
   const bytes = encode(packet);
@@ -162,12 +162,12 @@ const OPT: OptAnswer = {
 const typeOf = (query: DnsQuery): RecordType =>
   query.type === "other" ? (`UNKNOWN_${query.typeNumber}` as RecordType) : query.type;
 
-function recordsOf(query: DnsQuery, answer: DnsAnswer & { is: "addresses" }): Answer[] {
+function recordsOf(query: DnsQuery, response: DnsResponse & { is: "addresses" }): Answer[] {
   if (query.type === "other") return [];
   const type = query.type;
-  return answer.addresses
+  return response.addresses
     .slice(0, ADDRESSES_MAX)
-    .map((data) => ({ type, name: query.nameAsAsked, ttl: answer.ttlSeconds, data }));
+    .map((data) => ({ type, name: query.originalName, ttl: response.ttlSeconds, data }));
 }
 
 /** An answer without records to a question that cannot be written again from its text. */

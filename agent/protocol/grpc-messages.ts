@@ -6,7 +6,7 @@ import type { ContentWatcher } from "./http1/body.ts";
 const PREFIX_BYTES = 5;
 
 export class MessageCounter implements ContentWatcher {
-  #untold = 0;
+  #unreported = 0;
   /** Of the message at hand: bytes of its prefix that came, its length so far, and its bytes that are to come. */
   #prefixBytes = 0;
   #length = 0;
@@ -14,7 +14,7 @@ export class MessageCounter implements ContentWatcher {
 
   /** A direction of another call begins; what was counted and not told is forgotten. */
   begin(): void {
-    this.#untold = 0;
+    this.#unreported = 0;
     this.#prefixBytes = 0;
     this.#length = 0;
     this.#left = 0;
@@ -22,19 +22,19 @@ export class MessageCounter implements ContentWatcher {
 
   /** Messages that became whole since it was last asked. */
   takeNew(): number {
-    const count = this.#untold;
-    this.#untold = 0;
+    const count = this.#unreported;
+    this.#unreported = 0;
     return count;
   }
 
-  see(bytes: Uint8Array, start: number, end: number): void {
+  onContent(bytes: Uint8Array, start: number, end: number): void {
     let at = start;
     while (at < end) {
       if (this.#left > 0) {
-        const taken = Math.min(this.#left, end - at);
-        at += taken;
-        this.#left -= taken;
-        if (this.#left === 0) this.#untold++;
+        const count = Math.min(this.#left, end - at);
+        at += count;
+        this.#left -= count;
+        if (this.#left === 0) this.#unreported++;
       } else this.#takePrefix(bytes[at++] as number);
     }
   }
@@ -45,6 +45,6 @@ export class MessageCounter implements ContentWatcher {
     if (++this.#prefixBytes < PREFIX_BYTES) return;
     this.#prefixBytes = 0;
     this.#left = this.#length;
-    if (this.#left === 0) this.#untold++;
+    if (this.#left === 0) this.#unreported++;
   }
 }

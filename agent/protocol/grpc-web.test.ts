@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOf, concat } from "../base/bytes.ts";
-import { TextDecoding, textOf, trailersMessage } from "./grpc-web.ts";
+import { Base64Decoder, textOf, trailersMessage } from "./grpc-web.ts";
 
 const read = (text: string) => {
-  const decoding = new TextDecoding();
+  const decoding = new Base64Decoder();
   const bytes = decoding.read(bytesOf(text), 0, text.length);
   if (bytes === undefined) return "refused";
   return decoding.isWhole ? String.fromCharCode(...bytes) : "unfinished";
@@ -15,7 +15,7 @@ test("what textOf() writes is read again, however both are cut", () => {
   fc.assert(
     fc.property(pieces, fc.integer({ min: 1, max: 7 }), (written, step) => {
       const text = concat(written.map((piece) => textOf(piece, 0, piece.length)));
-      const decoding = new TextDecoding();
+      const decoding = new Base64Decoder();
       const parts: Uint8Array[] = [];
       for (let at = 0; at < text.length; at += step) {
         const part = decoding.read(text, at, Math.min(text.length, at + step));
@@ -38,7 +38,7 @@ test("padding may end any group, and nothing else may stand there", () => {
 test("garbage is refused, or read as what it says", () => {
   fc.assert(
     fc.property(fc.uint8Array(), (garbage) => {
-      const found = new TextDecoding().read(garbage, 0, garbage.length);
+      const found = new Base64Decoder().read(garbage, 0, garbage.length);
       if (found !== undefined) expect(found.length).toBeLessThanOrEqual(garbage.length);
     }),
   );

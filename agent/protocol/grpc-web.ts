@@ -57,7 +57,7 @@ for (let i = 0; i < ALPHABET.length; i++) DIGITS[ALPHABET.charCodeAt(i)] = i;
 DIGITS[61] = PAD;
 
 /** Reads base64 that is cut anywhere. Each group of four digits may be padded. */
-export class TextDecoding {
+export class Base64Decoder {
   #bits = 0;
   #digits = 0;
   #pads = 0;

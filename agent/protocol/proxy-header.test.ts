@@ -55,7 +55,7 @@ test("what is written is read as it was meant", () => {
     { address: "2001:db8:0:0:0:0:0:1", port: 65_535 },
   ];
   for (const version of [1, 2] as const)
-    for (const [from, to, told] of [
+    for (const [from, to, expected] of [
       [four, four, four],
       [six, six, six],
       [four, six, undefined],
@@ -65,7 +65,7 @@ test("what is written is read as it was meant", () => {
       expect(readProxyHeader(bytes, 0, bytes.length)).toEqual({
         is: "header",
         end: bytes.length,
-        from: told,
+        from: expected,
       });
     }
 });

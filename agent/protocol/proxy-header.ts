@@ -8,9 +8,9 @@ export type ProxyHeader =
   /** No header, or one that breaks the grammar. */
   | { readonly is: "malformed" }
   /** It ends at `end`. `from`: undefined where the sender speaks for itself, as in health checks, or for a client on its own host. */
-  | { readonly is: "header"; readonly end: number; readonly from: ClientPlace | undefined };
+  | { readonly is: "header"; readonly end: number; readonly from: ProxiedAddress | undefined };
 
-export interface ClientPlace {
+export interface ProxiedAddress {
   /** An IP address, in any form that is one. */
   readonly address: string;
   readonly port: number;
@@ -37,13 +37,11 @@ export function readProxyHeader(bytes: Uint8Array, start: number, end: number): 
 }
 
 function readText(bytes: Uint8Array, start: number, end: number): ProxyHeader {
-  const shown = String.fromCharCode(
-    ...bytes.subarray(start, Math.min(end, start + TEXT_BYTES_MAX)),
-  );
-  if (!shown.startsWith(BEGIN.slice(0, shown.length))) return MALFORMED;
-  const [whole, family, address = "", to = "", port = "", toPort = ""] = TEXT.exec(shown) ?? [];
+  const text = String.fromCharCode(...bytes.subarray(start, Math.min(end, start + TEXT_BYTES_MAX)));
+  if (!text.startsWith(BEGIN.slice(0, text.length))) return MALFORMED;
+  const [whole, family, address = "", to = "", port = "", toPort = ""] = TEXT.exec(text) ?? [];
   if (whole === undefined)
-    return shown.includes("\n") || shown.length === TEXT_BYTES_MAX ? MALFORMED : NEED_MORE;
+    return text.includes("\n") || text.length === TEXT_BYTES_MAX ? MALFORMED : NEED_MORE;
   const header = { is: "header", end: start + whole.length } as const;
   if (family === undefined) return { ...header, from: undefined };
   const isSound =
@@ -83,7 +81,11 @@ function readBinary(bytes: Uint8Array, start: number, end: number): ProxyHeader 
 }
 
 /** The header that we send. Endpoints of two address families, or without an address, are sent as unknown. */
-export function writeProxyHeader(version: 1 | 2, from: ClientPlace, to: ClientPlace): Uint8Array {
+export function writeProxyHeader(
+  version: 1 | 2,
+  from: ProxiedAddress,
+  to: ProxiedAddress,
+): Uint8Array {
   const family = ipFamily(from.address);
   const isKnown = family !== 0 && family === ipFamily(to.address);
   if (version === 1)

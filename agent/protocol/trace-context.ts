@@ -77,9 +77,9 @@ export class TraceContext {
     this.formats = this.hasParent ? FORMATS.W3C : 0;
     if (!mayHaveB3(head)) return;
     const single = readSingleB3(head);
-    if (single !== undefined) this.#meet(single, FORMATS.B3_SINGLE);
+    if (single !== undefined) this.#mergeB3(single, FORMATS.B3_SINGLE);
     const multiple = readMultipleB3(head);
-    if (multiple !== undefined) this.#meet(multiple, FORMATS.B3);
+    if (multiple !== undefined) this.#mergeB3(multiple, FORMATS.B3);
   }
 
   #readParent(head: RequestHead): boolean {
@@ -103,7 +103,7 @@ export class TraceContext {
   }
 
   /** The first ids and the first decision count. A decision without ids belongs to the trace of the other headers. */
-  #meet({ ids, state }: B3, format: number): void {
+  #mergeB3({ ids, state }: B3, format: number): void {
     if (ids !== undefined) {
       const traceId = ids.trace.padStart(32, "0");
       if (!this.hasParent) {

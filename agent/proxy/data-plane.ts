@@ -5,103 +5,108 @@ import type { Counter } from "../observe/metrics/series.ts";
 import type { Cluster } from "../policy/clusters.ts";
 import { DEFAULT_RETRY } from "../policy/default-route.ts";
 import { isVirtual } from "../policy/match/address-block.ts";
-import { isByGateway } from "../policy/networks.ts";
-import type { ToldName } from "../policy/resolved-hosts.ts";
+import { isViaGateway } from "../policy/networks.ts";
+import type { ResolvedHost } from "../policy/resolved-hosts.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { AppAnswers } from "./connect-check/server.ts";
+import { ConnectCheckServer } from "./connect-check/server.ts";
 import type { Share } from "./connection/caller-shares.ts";
-import { callerOfPeer, callerOfProgram, callerOutside } from "./connection/callers.ts";
+import { callerOfPeer, callerOfProgram, externalCaller } from "./connection/callers.ts";
 import type { DataPlaneConfig } from "./connection/config.ts";
 import type { DataPlaneDeps } from "./connection/deps.ts";
 import { poolText } from "./context/app-cluster.ts";
 import {
   type Arrival,
   appClusterName,
-  arrivesUnproven,
   byPeerAuthentication,
   callerOf,
   deniedAt,
   destinationOf,
   inboundFor,
+  violatesStrictMtls,
 } from "./context/arrival.ts";
 import { clusterView, originalView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
-import { destinedFor, entersDirectly, ownEndpointAt } from "./context/destination.ts";
-import { type ClientView, ClusterBook, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
-import { wayToProvider } from "./context/provider-calls.ts";
-import type { EndTls, Plane, RefusalReason, Refused } from "./context/proxy-context.ts";
-import { ShareBook } from "./filters/concurrency-limit.ts";
-import { Outside } from "./filters/ext-authz/client.ts";
-import { type EndUserBook, endUserBook } from "./filters/jwt.ts";
-import { RequestCopies } from "./filters/mirror.ts";
+import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
+import { type ClientView, ClusterCache, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
+import { connectorToProvider } from "./context/provider-calls.ts";
+import type {
+  ProxyContext,
+  RefusalReason,
+  Refused,
+  TerminateTls,
+} from "./context/proxy-context.ts";
+import { ConcurrencyLimiters } from "./filters/concurrency-limit.ts";
+import { ExtAuthzClient } from "./filters/ext-authz/client.ts";
+import { createJwtAuthenticators, type JwtAuthenticators } from "./filters/jwt.ts";
+import { Mirror } from "./filters/mirror.ts";
 import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
 import { serveInbound } from "./inbound/inbound.ts";
 import { serveOutbound } from "./outbound/outbound.ts";
-import { ALPN_STANDING } from "./upstream/mesh-alpn.ts";
+import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
 
 /** Fit for a log. */
-const WRITTEN = /^[a-zA-Z0-9._-]{1,255}$/;
-const NOWHERE = { address: "", port: 0 };
+const LOGGABLE_NAME = /^[a-zA-Z0-9._-]{1,255}$/;
+const NO_DESTINATION = { address: "", port: 0 };
 /** One more ends the oldest. */
 const APP_POOLS_MAX = 4_096;
 /** How long a connection that was just made may take to ask, once draining. */
 const FIRST_REQUEST_MS = 1_000;
 /** For what is under way when a hand-over's limit is reached. */
-const LAST_CALL_MS = 1_000;
+const FINAL_GRACE_MS = 1_000;
 /** After a hand-over, idle HTTP connections stay this long for one more request. */
 const IDLE_GRACE_MS = 900_000;
 /** For the round trip between the two GOAWAY frames. */
 const GOAWAY_MS = 10_000;
 
-export class DataPlane implements Plane {
+export class DataPlane implements ProxyContext {
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
   readonly context: HttpContext;
-  readonly book: ClusterBook;
-  readonly apps: ClusterBook;
+  readonly clusters: ClusterCache;
+  readonly apps: ClusterCache;
   readonly headView: HeadView;
-  readonly shares: ShareBook;
-  readonly endUsers: EndUserBook;
+  readonly shares: ConcurrencyLimiters;
+  readonly endUsers: JwtAuthenticators;
   readonly containers: ContainerCallers;
   readonly policyLog: PolicyLog;
-  readonly outside: Outside;
-  readonly copies: RequestCopies;
+  readonly extAuthz: ExtAuthzClient;
+  readonly mirror: Mirror;
   view: MeshView | undefined;
   /** Takes over what comes for a port that this agent serves as a gateway. Undefined: it serves none. */
   gateways: ((stream: Stream, port: number, member: string | undefined) => void) | undefined;
-  endTls: EndTls | undefined;
+  terminateTls: TerminateTls | undefined;
   /** A successor accepts new connections. */
   isReplaced = false;
   readonly #refused = new Map<RefusalReason, Counter>();
-  readonly listenerDialled: Counter;
+  readonly directConnections: Counter;
 
   constructor(config: DataPlaneConfig, deps: DataPlaneDeps) {
     this.config = config;
     this.deps = deps;
     this.context = new HttpContext(config, deps);
-    this.book = new ClusterBook(this.context);
-    this.apps = new ClusterBook(this.context, APP_POOLS_MAX);
-    this.shares = new ShareBook(deps);
+    this.clusters = new ClusterCache(this.context);
+    this.apps = new ClusterCache(this.context, APP_POOLS_MAX);
+    this.shares = new ConcurrencyLimiters(deps);
     this.headView = this.context.headView;
-    this.endUsers = endUserBook(deps);
+    this.endUsers = createJwtAuthenticators(deps);
     this.containers = new ContainerCallers(deps.wheel);
     this.policyLog = new PolicyLog(deps);
-    this.copies = new RequestCopies(this.context);
-    this.outside = new Outside({
+    this.mirror = new Mirror(this.context);
+    this.extAuthz = new ExtAuthzClient({
       ...deps,
       responseHead: this.context.responseHead,
       soon: (task) => deps.http2.soon(task),
       connect: (stream, authority, workload) => {
         const client = this.view?.client(workload);
-        const serve = client && wayToProvider(this, client, authority, DEFAULT_RETRY);
+        const serve = client && connectorToProvider(this, client, authority, DEFAULT_RETRY);
         if (typeof serve === "function") serve(stream);
         else stream.reset();
       },
     });
-    this.listenerDialled = deps.metrics.counter("ironmesh_listener_dialled_total");
+    this.directConnections = deps.metrics.counter("ironmesh_listener_dialled_total");
   }
 
   get openConnections(): number {
@@ -121,21 +126,21 @@ export class DataPlane implements Plane {
   /** New connections and new requests use it; requests under way end by the one they began with. Opaque connections that it no
    *  longer admits are cut. */
   swap(snapshot: Snapshot): void {
-    this.deps.decisions.follow(snapshot.host.name, snapshot);
-    this.endUsers.follow(
+    this.deps.decisions.update(snapshot.host.name, snapshot);
+    this.endUsers.update(
       snapshot.workloads.flatMap(({ tokenRules }) => (tokenRules ? [tokenRules] : [])),
     );
-    const view = new MeshView(snapshot, this.book);
+    const view = new MeshView(snapshot, this.clusters);
     this.context.pathNormalization = snapshot.pathNormalization;
     this.view = view;
-    this.outside.follow(snapshot.workloads);
-    for (const name of this.book.clusterNames) view.tables.openCluster(name);
-    const clusters = new Map(
+    this.extAuthz.update(snapshot.workloads);
+    for (const name of this.clusters.clusterNames) view.tables.openCluster(name);
+    const clustersByKey = new Map(
       view.snapshot.clusters.map((cluster) => [clusterKeyOf(cluster), cluster]),
     );
     const ports = inboundNames(snapshot);
-    this.book.refresh((identity, current) => {
-      const cluster = clusters.get(clusterKeyOf(current));
+    this.clusters.refresh((identity, current) => {
+      const cluster = clustersByKey.get(clusterKeyOf(current));
       // Where it was going is nobody's endpoint: what goes there from now on begins anew, under the same limits.
       if (cluster?.isOriginalDst === true && current.only !== undefined) return undefined;
       if (cluster === undefined) return undefined;
@@ -144,14 +149,14 @@ export class DataPlane implements Plane {
     this.apps.refresh((_, current) =>
       ports.get(current.name) === current.settings ? current : undefined,
     );
-    for (const connection of this.context.open.all()) connection.reconsider();
+    for (const connection of this.context.open.all()) connection.onSnapshotChanged();
   }
 
   /** What host names of endpoints stand for by now. Who waits for one goes on. */
-  hearNames(told: readonly ToldName[]): void {
-    for (const one of told) this.context.names.hear(one);
-    const changed = new Set(told.map(({ name }) => name));
-    this.book.refresh((_, current) => {
+  onNamesResolved(resolved: readonly ResolvedHost[]): void {
+    for (const one of resolved) this.context.names.update(one);
+    const changed = new Set(resolved.map(({ name }) => name));
+    this.clusters.refresh((_, current) => {
       const { lookups } = current;
       return lookups?.names.some((name) => changed.has(name)) ? lookups.renew() : current;
     });
@@ -159,13 +164,13 @@ export class DataPlane implements Plane {
 
   /** Local identities whose certificates were replaced. Pooled connections are made anew with them, long before the old ones
    *  expire; tunnels and requests under way live on. */
-  renewed(identities: ReadonlySet<string>): void {
-    this.book.renew(identities);
+  onCertificatesRenewed(identities: ReadonlySet<string>): void {
+    this.clusters.renew(identities);
   }
 
   /** Idle pooled streams that keep a connection from ending are closed. */
   closeRetiring(): void {
-    this.book.closeRetiring();
+    this.clusters.closeRetiring();
   }
 
   /** From a workload's own listener (index into snapshot.workloads); undefined: a process of no workload (15001). */
@@ -175,7 +180,7 @@ export class DataPlane implements Plane {
     workload: number | undefined,
   ): void {
     if (original === undefined || this.isListener(original.port)) {
-      this.#cutDialler(stream, original);
+      this.#rejectDirectConnection(stream, original);
       return;
     }
     const { view: now, context, deps } = this;
@@ -189,7 +194,7 @@ export class DataPlane implements Plane {
     const caller = now && callerOfProgram(context.shares, now.client(workload), userOf);
     const view = this.#admit(stream, original, caller);
     if (view === undefined) return;
-    const isKnown = destinedFor(view, original, view.client(workload)).is !== "stranger";
+    const isKnown = resolveDestination(view, original, view.client(workload)).is !== "stranger";
     if (isKnown || this.#isReachable(stream, view, original))
       serveOutbound(this, view, stream, original, workload);
     this.context.dropClaim();
@@ -211,15 +216,15 @@ export class DataPlane implements Plane {
   }
 
   /** Somebody dials a listener of ours: a loop, or an identity to be borrowed. */
-  #cutDialler(stream: Stream, destination: OriginalDestination | undefined): void {
-    this.listenerDialled.add();
-    this.#cut(stream, "listener_dialled", { destination: destination ?? NOWHERE });
+  #rejectDirectConnection(stream: Stream, destination: OriginalDestination | undefined): void {
+    this.directConnections.add();
+    this.#cut(stream, "listener_dialled", { destination: destination ?? NO_DESTINATION });
   }
 
   /** 15006: plaintext to a declared app port, from another host or from this one. */
   acceptInbound(stream: Stream, original: OriginalDestination | undefined): void {
     if (original === undefined || this.isListener(original.port)) {
-      this.#cutDialler(stream, original);
+      this.#rejectDirectConnection(stream, original);
       return;
     }
     this.#acceptInbound(stream, { is: "plain", ...original });
@@ -262,7 +267,7 @@ export class DataPlane implements Plane {
 
   /** On a port that this agent serves as a gateway: `serve` takes the connection over, or refuses it. */
   acceptGateway(stream: Stream, serve: (view: MeshView) => void): void {
-    const view = this.#admit(stream, NOWHERE);
+    const view = this.#admit(stream, NO_DESTINATION);
     if (view === undefined) return;
     serve(view);
     this.context.dropClaim();
@@ -271,9 +276,10 @@ export class DataPlane implements Plane {
   /** 15008, of a peer that is no agent: `serve` takes it over, in which each tunnel is a connection. */
   acceptTunnels(stream: Stream, serve: (peer: MeshPeer) => void): void {
     const { mesh } = stream;
-    if (mesh === undefined || this.#admit(stream, NOWHERE) === undefined) return;
+    if (mesh === undefined || this.#admit(stream, NO_DESTINATION) === undefined) return;
     // A gateway between networks passes on calls of the port in that name, and tunnels would reach the others.
-    if (isByGateway(mesh)) this.refuse(stream, "tunnels_by_gateway", { destination: NOWHERE });
+    if (isViaGateway(mesh))
+      this.refuse(stream, "tunnels_by_gateway", { destination: NO_DESTINATION });
     else serve(mesh);
     this.context.dropClaim();
   }
@@ -283,15 +289,15 @@ export class DataPlane implements Plane {
     const arrival: Arrival = { is: "mesh", serverName, alpn: "", at: undefined };
     const inbound = this.view && inboundFor(this.view, arrival);
     // A name that nobody here has is the peer's own text.
-    const nobody = {
+    const unknownTarget = {
       workload: undefined,
       service: undefined,
-      destination: { address: WRITTEN.test(serverName) ? serverName : "", port: 0 },
+      destination: { address: LOGGABLE_NAME.test(serverName) ? serverName : "", port: 0 },
     };
-    this.deps.decisions.note({
+    this.deps.decisions.record({
       cause: "connection",
       by: reason,
-      ...(inbound === undefined ? nobody : deniedAt(inbound)),
+      ...(inbound === undefined ? unknownTarget : deniedAt(inbound)),
       caller: { identity: undefined, address },
       request: undefined,
     });
@@ -311,10 +317,11 @@ export class DataPlane implements Plane {
         port: inbound?.at.port.appPort,
       });
     if (inbound === undefined) this.refuse(stream, "not_declared", { destination });
-    else if (inbound.workload.selector.is === "agent" && stream.mesh?.alpn !== ALPN_STANDING)
+    else if (inbound.workload.selector.is === "agent" && stream.mesh?.alpn !== ALPN_CONNECT_CHECK)
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);
-    else if (stream.mesh?.alpn === ALPN_STANDING) new AppAnswers(this, arrival, stream);
-    else if (arrivesUnproven(callerOf(arrival, stream), inbound.at.port)) {
+    else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK)
+      new ConnectCheckServer(this, arrival, stream);
+    else if (violatesStrictMtls(callerOf(arrival, stream), inbound.at.port)) {
       this.refuse(stream, "plaintext_to_strict", {
         ...deniedAt(inbound),
         ...byPeerAuthentication(inbound),
@@ -335,7 +342,7 @@ export class DataPlane implements Plane {
     caller: Share = this.#callerOf(stream),
   ): MeshView | undefined {
     if (this.view === undefined) this.refuse(stream, "no_snapshot", { destination });
-    else if (!this.context.claimRoom(caller)) this.refuse(stream, "too_many", { destination });
+    else if (!this.context.claimCapacity(caller)) this.refuse(stream, "too_many", { destination });
     else return this.view;
     return undefined;
   }
@@ -344,13 +351,13 @@ export class DataPlane implements Plane {
   #callerOf(stream: Stream): Share {
     const { shares } = this.context;
     return stream.mesh === undefined
-      ? callerOutside(shares, stream)
+      ? externalCaller(shares, stream)
       : callerOfPeer(shares, stream.mesh, stream);
   }
 
   /** Another thread let a caller in beyond the limit. */
   shed(): void {
-    this.context.shares.relieve();
+    this.context.shares.shed();
   }
 
   isListener(port: number): boolean {
@@ -370,14 +377,14 @@ export class DataPlane implements Plane {
   }
 
   #cut(stream: Stream, reason: string, { identity, ...what }: Refused): void {
-    this.deps.decisions.note({
+    this.deps.decisions.record({
       cause: "connection",
       by: reason,
       workload: undefined,
       service: undefined,
       ...what,
       caller: { identity: identity ?? stream.mesh?.identity, address: stream.peerAddress },
-      destination: what.destination ?? NOWHERE,
+      destination: what.destination ?? NO_DESTINATION,
       request: undefined,
     });
     stream.reset();
@@ -385,7 +392,7 @@ export class DataPlane implements Plane {
 
   passThrough(client: ClientView, original: OriginalDestination): UpstreamCluster {
     const view = passThroughView(original);
-    return this.book.get(client.identity, view.name, () => view);
+    return this.clusters.get(client.identity, view.name, () => view);
   }
 
   toOriginal(
@@ -396,18 +403,18 @@ export class DataPlane implements Plane {
     if (isVirtual(original.address) || client.mesh.ownPortAt(original) !== undefined)
       return undefined;
     const key = `${clusterKeyOf(cluster)} ${original.address} ${original.port}`;
-    return this.book.get(client.identity, key, () =>
+    return this.clusters.get(client.identity, key, () =>
       originalView(client.mesh, cluster, client.identity, this.context.names, original),
     );
   }
 
   /** Some host went down or came back: the slots say which. */
   hostsChanged(): void {
-    this.book.hostsChanged();
+    this.clusters.hostsChanged();
     for (const connection of this.context.open.all()) connection.hostsChanged?.();
   }
 
-  isIn(percent: number): boolean {
+  sample(percent: number): boolean {
     return this.deps.random.unit() * 100 < percent;
   }
 
@@ -425,7 +432,7 @@ export class DataPlane implements Plane {
     const { wheel } = this.deps;
     this.isReplaced = true;
     this.context.isDraining = true;
-    this.book.closeIdle();
+    this.clusters.closeIdle();
     this.apps.closeIdle();
     wheel.after(Math.min(limitMs, IDLE_GRACE_MS), () => {
       this.#endIdle();
@@ -433,12 +440,12 @@ export class DataPlane implements Plane {
         for (const connection of this.context.open.all()) connection.refuseNewStreams?.();
       });
     });
-    if (Number.isFinite(limitMs)) wheel.after(limitMs + LAST_CALL_MS, () => this.cutAll());
+    if (Number.isFinite(limitMs)) wheel.after(limitMs + FINAL_GRACE_MS, () => this.cutAll());
   }
 
   #endIdle(): void {
     this.context.endsIdle = true;
-    this.book.closeIdle();
+    this.clusters.closeIdle();
     this.apps.closeIdle();
     for (const connection of this.context.open.all()) connection.drain(false);
     this.deps.wheel.after(FIRST_REQUEST_MS, () => {

@@ -8,11 +8,11 @@ import { RedirectCommand, type RedirectCommandDeps } from "./auto-revert.ts";
 import { arm } from "./undo-arming.ts";
 import {
   deleteRecord,
-  move,
-  noteOptions,
   optionsInForce,
   type RuleOptions,
   readRecords,
+  saveOptions,
+  transition,
   writeRecord,
 } from "./undo-records.ts";
 
@@ -35,7 +35,7 @@ const runner = {
     stderr: "",
   }),
   detach: () => {
-    for (const one of readRecords(stateDir)) if (one.state === "asked") move(one, "armed");
+    for (const one of readRecords(stateDir)) if (one.state === "asked") transition(one, "armed");
   },
 } as unknown as Runner;
 
@@ -47,7 +47,7 @@ const command = (deps: Partial<RedirectCommandDeps>) =>
       ...{ meshPort: 15008, dnsPort: 15053, guardPipe: join(stateDir, "guard") },
     },
     {
-      ...{ runner, say() {}, loadSnapshot: async () => undefined },
+      ...{ runner, print() {}, loadSnapshot: async () => undefined },
       owners: { uidOf: () => 1234, sliceOf: () => ({ is: "absent" }), bridges: () => [] },
       ...deps,
     },
@@ -56,9 +56,9 @@ const command = (deps: Partial<RedirectCommandDeps>) =>
 test("a trial on damaged rules is refused, because its undo would open closed ports", async () => {
   const golden = new URL("../../test/golden/canary/snapshot.json", import.meta.url);
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
-  noteOptions({ stateDir, uid }, GOOD);
-  const trial = command({ confirmWithinMs: 60_000, loadSnapshot: async () => snapshot });
-  expect(await trial.run("apply")).toMatchObject({
+  saveOptions({ stateDir, uid }, GOOD);
+  const change = command({ confirmWithinMs: 60_000, loadSnapshot: async () => snapshot });
+  expect(await change.run("apply")).toMatchObject({
     reason: expect.stringContaining("an undo would remove them all"),
   });
   expect(readRecords(stateDir)).toEqual([]);
@@ -67,13 +67,13 @@ test("a trial on damaged rules is refused, because its undo would open closed po
 test("the undo of a step never removes the rules of earlier steps", async () => {
   const how = { withinMs: 0, isByUnit: false };
   writeRecord({ stateDir, uid }, "step", {}, how);
-  const said: string[] = [];
-  const say = (line: string): void => {
-    said.push(line);
+  const lines: string[] = [];
+  const print = (line: string): void => {
+    lines.push(line);
     for (const one of readRecords(stateDir)) deleteRecord(one);
   };
-  await command({ say }).run("watchdog");
-  expect(said).toEqual([expect.stringContaining("retrying: this host has no configuration")]);
+  await command({ print }).run("watchdog");
+  expect(lines).toEqual([expect.stringContaining("retrying: this host has no configuration")]);
 });
 
 test("a second undone trial does not bring back the options of the first", async () => {
@@ -83,7 +83,7 @@ test("a second undone trial does not bring back the options of the first", async
     const order = { tried, back: GOOD };
     const armed = await arm({ stateDir, uid, kind: "redirect", order, withinMs: 60_000 }, runner);
     if (!armed.ok) throw new Error(armed.error);
-    move(armed.value, "undone");
+    transition(armed.value, "undone");
   }
   expect([first, second].map((one) => optionsInForce(stateDir, one))).toEqual([GOOD, GOOD]);
 });

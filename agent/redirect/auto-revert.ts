@@ -3,30 +3,30 @@
 import { dirname } from "node:path";
 import { type RedirectOutcome, type RedirectToolDeps, runRedirect } from "./command.ts";
 import { isRemoved } from "./guard/removal.ts";
-import { changeAlone } from "./lock.ts";
-import { holderPlaceOf, type RedirectSettings, WITHHELD } from "./redirect-input.ts";
+import { withRedirectLock } from "./lock.ts";
+import { guardOwnerConfigOf, type RedirectSettings, WITHHELD } from "./redirect-input.ts";
 import { arm, pendingText } from "./undo-arming.ts";
 import {
   deleteRecord,
   isPending,
   isWithheld,
   leftMs,
-  move,
-  notedOptions,
-  noteOptions,
   optionsInForce,
   type RuleOptions,
   readRecords,
   reread,
   ruleOptionsOf,
+  savedOptions,
+  saveOptions,
+  transition,
   type UndoRecord,
 } from "./undo-records.ts";
 
-const LOOK_EVERY_MS = 200;
+const POLL_EVERY_MS = 200;
 const RETRY_MS = 1_000;
 /** After this many failures to restore the earlier rules, the undo of a `redirect apply` removes all rules. */
 const RESTORES_MAX = 3;
-const NO_WAY_BACK =
+const CANNOT_UNDO =
   "this host's rules differ from their last plan, so an undo would remove them all and open the ports that policies close; nothing was changed. Repair them with `meshctl redirect apply`, or run `meshctl redirect remove` first";
 
 type Verb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
@@ -35,7 +35,7 @@ export interface RedirectCommandDeps extends RedirectToolDeps {
   /** For `apply`: it is undone after this time unless it is confirmed. */
   readonly confirmWithinMs?: number | undefined;
   /** Progress of the watchdog. */
-  say(line: string): void;
+  print(line: string): void;
 }
 
 const done = (text: string): RedirectOutcome => ({ is: "done", text });
@@ -57,15 +57,15 @@ export class RedirectCommand {
     if (verb === "watchdog") return await this.#watch();
     if (verb === "confirm") return this.#confirm();
     if (verb === "undo") return await this.#undoNow();
-    if (verb === "apply") return await this.#alone(() => this.#apply());
-    if (verb === "remove") return await this.#alone(() => this.#remove());
+    if (verb === "apply") return await this.#locked(() => this.#apply());
+    if (verb === "remove") return await this.#locked(() => this.#remove());
     if (verb === "status" && isWithheld(this.#stateDir))
       return { is: "differences", lines: [WITHHELD] };
     return await runRedirect(verb, optionsInForce(this.#stateDir, this.#settings), this.#deps);
   }
 
-  #alone(change: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
-    return changeAlone(holderPlaceOf(this.#settings), change);
+  #locked(change: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
+    return withRedirectLock(guardOwnerConfigOf(this.#settings), change);
   }
 
   get #pending(): UndoRecord | undefined {
@@ -83,14 +83,14 @@ export class RedirectCommand {
     const pending = this.#pending;
     if (isBoot === true) return await this.#boot(pending);
     if (pending !== undefined) return failed(pendingText(pending));
-    if (confirmWithinMs !== undefined) return await this.#applyOnTrial(confirmWithinMs);
+    if (confirmWithinMs !== undefined) return await this.#applyUnconfirmed(confirmWithinMs);
     for (const old of readRecords(this.#stateDir)) if (old.kind === "redirect") deleteRecord(old);
     return await this.#applyWith(this.#settings);
   }
 
   /** A boot undoes a pending change. The kernel may still hold its rules, because the boot's unit can be restarted by hand. */
   async #boot(pending: UndoRecord | undefined): Promise<RedirectOutcome> {
-    if (pending !== undefined) move(pending, "undone");
+    if (pending !== undefined) transition(pending, "undone");
     if (!isWithheld(this.#stateDir))
       return await this.#applyWith(optionsInForce(this.#stateDir, this.#settings));
     if (pending === undefined) return done(WITHHELD);
@@ -101,11 +101,11 @@ export class RedirectCommand {
   async #applyWith(options: RuleOptions): Promise<RedirectOutcome> {
     const settings = { ...this.#settings, ...ruleOptionsOf(options) };
     const outcome = await runRedirect("apply", settings, this.#deps);
-    if (outcome.is === "done") noteOptions(this.#place, options);
+    if (outcome.is === "done") saveOptions(this.#stateOwner, options);
     return outcome;
   }
 
-  get #place() {
+  get #stateOwner() {
     return { stateDir: this.#stateDir, uid: this.#settings.agentUid };
   }
 
@@ -115,29 +115,34 @@ export class RedirectCommand {
 
   /** The options of the rules in the kernel. Undefined: the host has no rules. */
   async #formerOptions(): Promise<RuleOptions | "damaged" | undefined> {
-    const noted = notedOptions(this.#stateDir);
+    const noted = savedOptions(this.#stateDir);
     if (noted === undefined || (await this.#statusWith(noted)).is === "done") return noted;
-    const hasNoRules = isRemoved(holderPlaceOf(this.#settings)) || isWithheld(this.#stateDir);
+    const hasNoRules = isRemoved(guardOwnerConfigOf(this.#settings)) || isWithheld(this.#stateDir);
     return hasNoRules ? undefined : "damaged";
   }
 
-  async #applyOnTrial(withinMs: number): Promise<RedirectOutcome> {
+  async #applyUnconfirmed(withinMs: number): Promise<RedirectOutcome> {
     const tried = ruleOptionsOf(this.#settings);
     const now = await this.#statusWith(tried);
     if (now.is === "failed") return now;
     if (now.is === "done")
       return done("the host was as planned already, so there is nothing to confirm");
     const back = await this.#formerOptions();
-    if (back === "damaged") return failed(NO_WAY_BACK);
-    const arming = { ...this.#place, kind: "redirect", order: { tried, back }, withinMs } as const;
+    if (back === "damaged") return failed(CANNOT_UNDO);
+    const arming = {
+      ...this.#stateOwner,
+      kind: "redirect",
+      order: { tried, back },
+      withinMs,
+    } as const;
     const armed = await arm(arming, this.#deps.runner);
     if (!armed.ok) return failed(`${armed.error}; nothing was changed`);
     const outcome = await this.#applyWith(tried);
     const isLate = reread(this.#stateDir, armed.value)?.state !== "armed";
     if (outcome.is !== "done" || isLate) {
-      const undoing = move(armed.value, "undoing");
+      const undoing = transition(armed.value, "undoing");
       const restored = await this.#restore(armed.value, 0);
-      if (undoing !== undefined && restored.is === "done") move(undoing, "undone");
+      if (undoing !== undefined && restored.is === "done") transition(undoing, "undone");
       return isLate ? failed("the time ran out while the rules were applied: allow more") : outcome;
     }
     const seconds = Math.floor(leftMs(armed.value) / 1_000);
@@ -153,7 +158,11 @@ export class RedirectCommand {
 
   #confirm(): RedirectOutcome {
     const pending = this.#pending;
-    if (pending?.state === "armed" && leftMs(pending) > 0 && move(pending, "kept") !== undefined)
+    if (
+      pending?.state === "armed" &&
+      leftMs(pending) > 0 &&
+      transition(pending, "kept") !== undefined
+    )
       return done(
         pending.kind === "step"
           ? `confirmed, but the server undoes the step unless this host's agent reaches it within ${Math.floor(leftMs(pending) / 1_000)} s: see \`meshctl adopt --status\``
@@ -171,7 +180,7 @@ export class RedirectCommand {
 
   async #undoNow(): Promise<RedirectOutcome> {
     const pending = this.#pending;
-    const undoing = pending && move(pending, "undoing");
+    const undoing = pending && transition(pending, "undoing");
     if (undoing === undefined) return failed("no change waits for a confirmation");
     const restored = await this.#undo(undoing, 0);
     return restored.is === "done" ? done("undone") : restored;
@@ -184,35 +193,35 @@ export class RedirectCommand {
       if (record.state === "undoing") {
         const outcome = await this.#undo(record, failures).catch((cause) => failed(String(cause)));
         failures = outcome.is === "failed" ? failures + 1 : 0;
-        if (outcome.is !== "failed") this.#deps.say("the unconfirmed change is undone");
+        if (outcome.is !== "failed") this.#deps.print("the unconfirmed change is undone");
         else {
-          this.#deps.say(`failed to undo the unconfirmed change, retrying: ${outcome.reason}`);
+          this.#deps.print(`failed to undo the unconfirmed change, retrying: ${outcome.reason}`);
           await wait(RETRY_MS);
         }
-      } else if (leftMs(record) === 0 || hasEnded(record.pid)) move(record, "undoing");
-      else if (record.state === "asked") move(record, "armed");
-      else await wait(Math.min(LOOK_EVERY_MS, leftMs(record)));
+      } else if (leftMs(record) === 0 || hasEnded(record.pid)) transition(record, "undoing");
+      else if (record.state === "asked") transition(record, "armed");
+      else await wait(Math.min(POLL_EVERY_MS, leftMs(record)));
     }
     return done("no change is pending");
   }
 
   #undo(record: UndoRecord, failures: number): Promise<RedirectOutcome> {
-    return this.#alone(async () => {
+    return this.#locked(async () => {
       // Another process may have finished it while this one waited for the lock.
       if (reread(this.#stateDir, record)?.state !== "undoing") return done("");
       const outcome = await this.#restore(record, failures);
-      if (outcome.is === "done") move(record, "undone");
+      if (outcome.is === "done") transition(record, "undone");
       return outcome;
     });
   }
 
   async #restore({ kind, back }: UndoRecord, failures: number): Promise<RedirectOutcome> {
-    if (kind === "step" && isRemoved(holderPlaceOf(this.#settings))) return done("");
+    if (kind === "step" && isRemoved(guardOwnerConfigOf(this.#settings))) return done("");
     // The rules also enforce the policies of earlier steps, so the undo of a step never removes them.
     if (kind === "step")
-      return await this.#applyWith(back ?? notedOptions(this.#stateDir) ?? this.#settings);
+      return await this.#applyWith(back ?? savedOptions(this.#stateDir) ?? this.#settings);
     if (back !== undefined && failures < RESTORES_MAX) return await this.#applyWith(back);
-    if (back !== undefined) this.#deps.say("cannot restore the former rules; removing all rules");
+    if (back !== undefined) this.#deps.print("cannot restore the former rules; removing all rules");
     return await runRedirect("remove", this.#settings, this.#deps);
   }
 }

@@ -10,14 +10,14 @@ import type { Snapshot } from "../policy/snapshot.ts";
 import { chooseBackend, describePlan } from "./backends/apply.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
 import { listBypasses } from "./guard/bypasses.ts";
-import { listTaken } from "./guard/exemptions.ts";
-import { withinAbilities } from "./guard/guard.ts";
-import { type HolderPlace, startHolder } from "./guard/owner-process.ts";
+import { listPortConflicts } from "./guard/exemptions.ts";
+import { restrictToSupported } from "./guard/guard.ts";
+import { type GuardOwnerConfig, startGuardOwner } from "./guard/owner-process.ts";
 import { portsOf } from "./old-connections.ts";
 import { planRedirect, type RedirectPlan } from "./plan/plan.ts";
 import {
+  guardOwnerConfigOf,
   type HostOwners,
-  holderPlaceOf,
   type RedirectSettings,
   redirectInputOf,
   usersOf,
@@ -51,9 +51,9 @@ export async function runRedirect(
   deps: RedirectToolDeps,
 ): Promise<RedirectOutcome> {
   const { runner } = deps;
-  const place = holderPlaceOf(settings);
+  const guardOwner = guardOwnerConfigOf(settings);
   if (verb === "remove") {
-    const removed = await removeGuarded(place, runner);
+    const removed = await removeGuarded(guardOwner, runner);
     return removed.ok
       ? {
           is: "done",
@@ -62,7 +62,7 @@ export async function runRedirect(
       : { is: "failed", reason: removed.error };
   }
   if (deps.isBoot === true && (await deps.loadSnapshot()) === undefined)
-    return await holdOnly(place, runner);
+    return await startOwnerOnly(guardOwner, runner);
   const planned = await planOf(settings, deps);
   if (!planned.ok) return { is: "failed", reason: planned.error };
   const { exceptions } = planned.value;
@@ -75,7 +75,7 @@ export async function runRedirect(
     };
   if (verb === "apply") {
     const how = { conntrack: new ConntrackSocket() };
-    const applied = await applyGuarded(plan.value, undefined, place, runner, how);
+    const applied = await applyGuarded(plan.value, undefined, guardOwner, runner, how);
     if (!applied.ok)
       return { is: "failed", reason: `${applied.error}; the host is as it was before` };
     const { weakness } = applied.value;
@@ -87,10 +87,13 @@ export async function runRedirect(
   return await statusOf(planned.value, settings, runner);
 }
 
-async function holdOnly(place: HolderPlace, runner: Runner): Promise<RedirectOutcome> {
-  const started = await startHolder(place, runner);
-  const held = started.ok ? "" : `; ${started.error}`;
-  return { is: "done", text: `no configuration yet, so there is nothing to redirect${held}` };
+async function startOwnerOnly(
+  guardOwner: GuardOwnerConfig,
+  runner: Runner,
+): Promise<RedirectOutcome> {
+  const started = await startGuardOwner(guardOwner, runner);
+  const suffix = started.ok ? "" : `; ${started.error}`;
+  return { is: "done", text: `no configuration yet, so there is nothing to redirect${suffix}` };
 }
 
 async function statusOf(
@@ -102,7 +105,7 @@ async function statusOf(
   if (!found.ok) return { is: "failed", reason: found.error };
   if (found.value.length > 0) return { is: "differences", lines: found.value };
   const old = await listBypasses(
-    { ports: portsOf(snapshot).others, taken: snapshot.host.taken },
+    { ports: portsOf(snapshot).others, portConflicts: snapshot.host.portConflicts },
     agentUid,
     runner,
   );
@@ -135,13 +138,13 @@ async function planOf(
       "this host has no configuration yet, so nothing is planned: start the agent once while its server is reachable",
     );
   // The agent judges which program listens where; this command reads the result.
-  const taken = await listTaken(runner);
-  const snapshot = { ...compiled, host: { ...compiled.host, taken } };
+  const portConflicts = await listPortConflicts(runner);
+  const snapshot = { ...compiled, host: { ...compiled.host, portConflicts } };
   const backend = settings.backend === "auto" ? await chooseBackend(runner) : ok(settings.backend);
   if (!backend.ok) return backend;
-  await owners.learn?.(usersOf(snapshot));
+  await owners.prefetchUsers?.(usersOf(snapshot));
   const { input, missing, conflicts } = redirectInputOf(snapshot, settings, backend.value, owners);
-  const plan = planRedirect((await withinAbilities(input, runner)).input);
+  const plan = planRedirect((await restrictToSupported(input, runner)).input);
   return plan.ok
     ? ok({ snapshot, plan: plan.value, exceptions: [...missing, ...conflicts] })
     : err(plan.error.map((p) => `${p.path}: ${p.reason}`).join("; "));

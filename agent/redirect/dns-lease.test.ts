@@ -7,7 +7,7 @@ const NEW_ELEMENTS = 0xa0c;
 const DELETE_ELEMENTS = 0xa0e;
 
 function world(resolvers: readonly string[], refusal = 0) {
-  const told: number[][] = [];
+  const batches: number[][] = [];
   const warned: unknown[] = [];
   const pending = new Set<() => void>();
   const standby = { isArmed: false };
@@ -15,8 +15,8 @@ function world(resolvers: readonly string[], refusal = 0) {
     { backend: "nft", resolvers },
     {
       kernel: {
-        tell(messages) {
-          told.push(typesIn(messages));
+        send(messages) {
+          batches.push(typesIn(messages));
           return refusal;
         },
       },
@@ -38,7 +38,7 @@ function world(resolvers: readonly string[], refusal = 0) {
     pending.clear();
     for (const run of due) run();
   };
-  return { lease, told, warned, pending, pass, standby };
+  return { lease, batches, warned, pending, pass, standby };
 }
 
 /** Without a batch's first and last message. */
@@ -53,55 +53,55 @@ function typesIn(messages: Uint8Array): number[] {
 const RENEWED = [NEW_ELEMENTS, DELETE_ELEMENTS, NEW_ELEMENTS];
 
 test("an element's time begins anew with each renewal, and it goes when the lease stops", () => {
-  const { lease, told, pending, pass } = world(["10.0.0.53"]);
+  const { lease, batches, pending, pass } = world(["10.0.0.53"]);
   lease.start();
   pass();
-  expect(told.splice(0)).toEqual([RENEWED, RENEWED]);
+  expect(batches.splice(0)).toEqual([RENEWED, RENEWED]);
   lease.stop();
-  expect(told).toEqual([[NEW_ELEMENTS, DELETE_ELEMENTS]]);
+  expect(batches).toEqual([[NEW_ELEMENTS, DELETE_ELEMENTS]]);
   expect(pending.size).toBe(0);
 });
 
 test("it is renewed at once where rules were made anew, by the same one timer", () => {
-  const { lease, told, pending } = world(["10.0.0.53"]);
+  const { lease, batches, pending } = world(["10.0.0.53"]);
   lease.start();
   lease.renewNow();
-  expect(told).toEqual([RENEWED, RENEWED]);
+  expect(batches).toEqual([RENEWED, RENEWED]);
   expect(pending.size).toBe(1);
   lease.release();
   lease.renewNow();
-  expect(told).toHaveLength(2);
+  expect(batches).toHaveLength(2);
 });
 
 test("each family has a set of its own, and a host without resolvers none", () => {
-  const { lease, told, pending } = world(["10.0.0.53", "fd00::53", "10.0.0.54"]);
+  const { lease, batches, pending } = world(["10.0.0.53", "fd00::53", "10.0.0.54"]);
   lease.start();
-  expect(told.splice(0)).toEqual([[...RENEWED, ...RENEWED]]);
+  expect(batches.splice(0)).toEqual([[...RENEWED, ...RENEWED]]);
   lease.use([]);
-  expect(told).toEqual([]);
+  expect(batches).toEqual([]);
   expect(pending.size).toBe(0);
 });
 
 test("a successor renews what its predecessor released, and one timer does it however often it starts", () => {
-  const { lease, told, pending } = world(["10.0.0.53"]);
+  const { lease, batches, pending } = world(["10.0.0.53"]);
   lease.takeOver();
   lease.start();
-  expect(told).toEqual([RENEWED, RENEWED]);
+  expect(batches).toEqual([RENEWED, RENEWED]);
   expect(pending.size).toBe(1);
   lease.release();
   lease.use(["10.0.0.54"]); // while it drains
   lease.start();
-  expect(told).toHaveLength(2);
+  expect(batches).toHaveLength(2);
   expect(pending.size).toBe(0);
 });
 
 test("a refusal is told once the rules should be there, and tried again", () => {
-  const { lease, told, warned, pass } = world(["10.0.0.53"], 2);
+  const { lease, batches, warned, pass } = world(["10.0.0.53"], 2);
   lease.takeOver(); // the rules may not be there yet
   expect(warned).toEqual([]);
   lease.start();
   pass();
-  expect(told).toHaveLength(3);
+  expect(batches).toHaveLength(3);
   expect(warned).toEqual([{ error: "ENOENT" }]);
 });
 

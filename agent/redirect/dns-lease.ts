@@ -50,7 +50,7 @@ export interface LeaseConfig {
 
 export interface LeaseDeps {
   /** Returns 0 or an errno: NetfilterSocket. */
-  readonly kernel: { tell(messages: Uint8Array): number };
+  readonly kernel: { send(messages: Uint8Array): number };
   readonly standby: Pick<NetfilterStandby, "arm" | "disarm">;
   readonly timers: Timers;
   readonly log: Log;
@@ -110,7 +110,7 @@ export class DnsLease {
     const { renewAfterMs } = LIFETIMES[this.#backend];
     this.#timer = timers.after(renewAfterMs - SLACK_MS, () => this.#renew(), SLACK_MS);
     standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs);
-    return kernel.tell(this.#add);
+    return kernel.send(this.#add);
   }
 
   #pause(): void {
@@ -127,7 +127,7 @@ export class DnsLease {
   /** Ends the capture at once instead of a second or two later. */
   stop(): void {
     this.release();
-    if (this.#delete.length > 0) this.#deps.kernel.tell(this.#delete);
+    if (this.#delete.length > 0) this.#deps.kernel.send(this.#delete);
   }
 }
 

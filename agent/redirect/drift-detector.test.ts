@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { BACKENDS, planned } from "../../test/netns/support/redirect-plan.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import type { Log } from "../base/log.ts";
-import { type NftPlace, RedirectWatch } from "./drift-detector.ts";
+import { DriftDetector, type NftObject } from "./drift-detector.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
 const plan = {
@@ -13,7 +13,7 @@ const plan = {
 
 /** `atStart`: the kernel when the watch begins. */
 function world(atStart: { refused?: undefined; uses?: undefined; dormant?: string } = {}) {
-  const told: string[] = [];
+  const events: string[] = [];
   const kernel = {
     refused: 0 as number | undefined,
     uses: 3 as number | undefined,
@@ -30,28 +30,28 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     /** Undefined: it changes with `uses`. */
     generation: undefined as number | undefined,
     /** How often chains were asked for. */
-    asked: 0,
+    chainReads: 0,
     isRemoved: false,
     /** When the last repair began. */
     wasReady: true,
   };
   const note = (text: string, fields: object = {}): void =>
-    void told.push([text, ...Object.values(fields)].join(" "));
+    void events.push([text, ...Object.values(fields)].join(" "));
   const countElements = (): number => {
     kernel.walked += kernel.elements;
     return kernel.elements;
   };
   const clock = new VirtualClock();
-  const watch: RedirectWatch = new RedirectWatch({
+  const watch: DriftDetector = new DriftDetector({
     kernel: {
       packets: (counters) =>
         counters.map(({ table, name }) =>
           name === "forgotten" ? kernel.forgotten : table === "ironmesh_guard" ? kernel.refused : 0,
         ),
-      chainState: ({ table, name }: NftPlace) => {
+      chainState: ({ table, name }: NftObject) => {
         if (table.startsWith("ironmesh_guard"))
           return `${table} ${name}` === "ironmesh_guard_copy hook_in" ? kernel.policy : "accept";
-        kernel.asked++;
+        kernel.chainReads++;
         return `${table} ${name}` === "nat IRONMESH_IN" ? kernel.uses?.toString() : undefined;
       },
       isDormant: (table) => table === kernel.dormant,
@@ -70,30 +70,30 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     listRefused: async (seconds) => [`callers of ${seconds} s`],
     isRemoved: () => kernel.isRemoved,
     remove: async () => {},
-    remind: async () => void told.push("reminded"),
+    restoreConntrack: async () => void events.push("reminded"),
     repair: async () => {
       kernel.wasReady = watch.isIntact;
       watch.stop();
       const isPlanned = kernel.uses === 3 && kernel.routes === 2 && kernel.refused !== undefined;
       const isEntered = kernel.dormant === "" && kernel.policy === "accept";
-      told.push(isPlanned && isEntered ? "compared" : "repaired");
+      events.push(isPlanned && isEntered ? "compared" : "repaired");
       kernel.dormant = "";
       kernel.policy = "accept";
       kernel.uses = 3;
       kernel.routes = 2;
       kernel.refused ??= 0;
-      watch.begin(plan, undefined);
+      watch.start(plan, undefined);
     },
   });
   const seconds = async (count: number): Promise<string[]> => {
     for (let i = 0; i < Math.max(count, 1); i++) {
       clock.pass(Math.min(count, 1) * 1_000);
-      for (let turn = 0; turn < 5; turn++) await Promise.resolve();
+      for (let tick = 0; tick < 5; tick++) await Promise.resolve();
     }
-    return told.splice(0);
+    return events.splice(0);
   };
   Object.assign(kernel, atStart);
-  watch.begin(plan, undefined);
+  watch.start(plan, undefined);
   return { kernel, seconds, watch };
 }
 
@@ -115,12 +115,12 @@ test("a dormant table and a changed base chain of the guard are restored, once",
     "flags of ironmesh_guard_copy": { dormant: "ironmesh_guard_copy" },
     "chains of ironmesh_guard_copy": { policy: "drop" },
   };
-  for (const [what, change] of Object.entries(changes)) {
+  for (const [description, change] of Object.entries(changes)) {
     const { kernel, seconds } = world();
     await seconds(2);
     Object.assign(kernel, change, { generation: 7 });
     expect(await seconds(5)).toEqual([
-      `another program changed the redirect rules; restoring them ${what}`,
+      `another program changed the redirect rules; restoring them ${description}`,
       "repaired",
       "compared",
     ]);
@@ -131,9 +131,9 @@ test("chains are read where the kernel counted a transaction, and now and then a
   const { kernel, seconds } = world();
   kernel.generation = 7;
   await seconds(2);
-  kernel.asked = 0;
+  kernel.chainReads = 0;
   await seconds(120);
-  expect(kernel.asked).toBe(2);
+  expect(kernel.chainReads).toBe(2);
   kernel.uses = undefined; // uncounted
   expect(await seconds(60)).toContain("repaired");
 });
@@ -150,7 +150,7 @@ test("routes whose removal the kernel did not report are restored within five se
 test("a large ipset costs no more at rest than a small one, and its loss is still found", async () => {
   const { kernel, seconds, watch } = world();
   kernel.elements = 5_000;
-  watch.begin(plan, undefined);
+  watch.start(plan, undefined);
   await seconds(2);
   kernel.walked = 0;
   expect(await seconds(40)).toEqual([]);
@@ -163,7 +163,7 @@ test("without the guard a large ipset's loss is found within a second", async ()
   const { kernel, seconds, watch } = world();
   kernel.elements = 5_000;
   kernel.refused = undefined;
-  watch.begin(plan, undefined);
+  watch.start(plan, undefined);
   await seconds(2);
   kernel.elements = 0;
   expect((await seconds(1))[0]).toContain("another program changed the redirect rules");
@@ -171,11 +171,11 @@ test("without the guard a large ipset's loss is found within a second", async ()
 
 test("a change that the kernel reports is repaired at once, and the agent is not ready meanwhile", async () => {
   const { kernel, seconds, watch } = world();
-  watch.lookNow(); // a change of others' rules, or our own
+  watch.checkNow(); // a change of others' rules, or our own
   expect(await seconds(0)).toEqual([]);
   kernel.routes = 1;
   expect(watch.isIntact).toBe(true);
-  watch.lookNow();
+  watch.checkNow();
   const text = "another program changed the redirect rules; restoring them routes";
   expect(await seconds(0)).toEqual([text, "repaired"]);
   expect([kernel.wasReady, watch.isIntact]).toEqual([false, true]);
@@ -183,22 +183,22 @@ test("a change that the kernel reports is repaired at once, and the agent is not
 
 test("a program that removes the rules again and again is given in to every five seconds only", async () => {
   const { kernel, seconds, watch } = world();
-  const told: string[] = [];
+  const events: string[] = [];
   for (let i = 0; i < 300; i++) {
     kernel.uses = undefined;
-    watch.lookNow();
-    told.push(...(await seconds(0.2)));
+    watch.checkNow();
+    events.push(...(await seconds(0.2)));
   }
-  const repairs = told.filter((line) => line === "repaired").length;
+  const repairs = events.filter((line) => line === "repaired").length;
   expect(repairs).toBeGreaterThan(15);
   expect(repairs).toBeLessThan(30);
-  expect(told.join()).toContain("again and again");
+  expect(events.join()).toContain("again and again");
 });
 
 test("connections that conntrack forgot are told to it as soon as the guard drops a packet of them", async () => {
   const { kernel, seconds, watch } = world();
   kernel.forgotten = 1;
-  watch.lookNow();
+  watch.checkNow();
   expect(await seconds(0)).toEqual(["reminded"]);
   expect(await seconds(3)).toEqual([]);
 });
@@ -212,8 +212,12 @@ test("rules of legacy iptables, whose changes nobody reports, are compared when 
 test("a guard whose holder died is made again", async () => {
   const { kernel, seconds } = world();
   kernel.refused = undefined;
-  const [what = "", ...then] = await seconds(5);
-  expect([what.slice(0, 17), ...then]).toEqual(["the guard is gone", "repaired", "compared"]);
+  const [description = "", ...then] = await seconds(5);
+  expect([description.slice(0, 17), ...then]).toEqual([
+    "the guard is gone",
+    "repaired",
+    "compared",
+  ]);
 });
 
 test("a guard or a chain that went between an agent's first comparison and its first look is made again", async () => {
@@ -242,14 +246,14 @@ test("rules that the operator took away stay away until the next version", async
   expect((await seconds(5)).map((line) => line.slice(0, 24))).toEqual(["`meshctl redirect remove"]);
   kernel.isRemoved = false;
   kernel.uses = 3;
-  watch.begin(plan, undefined);
+  watch.start(plan, undefined);
   expect(await seconds(5)).toEqual(["the redirect is applied again", "compared"]);
 });
 
 test("a change between the last comparison and the first look is found", async () => {
   const { kernel, seconds, watch } = world();
   kernel.refused = undefined; // its holder died before the watch began
-  watch.begin(plan, undefined, true);
+  watch.start(plan, undefined, true);
   expect(await seconds(5)).toEqual(["repaired", "compared"]);
 });
 
@@ -258,12 +262,12 @@ test("the agent's own changes of endpoints cause no comparison, and hide no othe
   const addEndpoint = (): Promise<string[]> => {
     watch.stop();
     kernel.elements++;
-    watch.goOn(plan, undefined, { ip: 1, ip6: 0 });
+    watch.onEndpointsChanged(plan, undefined, { ip: 1, ip6: 0 });
     return seconds(0.1);
   };
   expect([...(await addEndpoint()), ...(await seconds(5))]).toEqual([]);
   kernel.elements = 0; // `ipset flush`, which the kernel does not report
   expect(await addEndpoint()).toEqual(["compared"]);
-  watch.begin(plan, undefined, true);
+  watch.start(plan, undefined, true);
   expect(await addEndpoint()).toEqual(["compared"]);
 });

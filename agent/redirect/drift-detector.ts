@@ -5,10 +5,10 @@ import type { Log } from "../base/log.ts";
 import { chainName, setName } from "./backends/iptables.ts";
 import { NFT_TABLE, nftChains } from "./backends/nft.ts";
 import type { Growth } from "./guard/apply.ts";
-import { BELL, guardChains, REFUSED_SECONDS } from "./guard/ruleset.ts";
+import { guardChains, NOTIFY_QUOTA, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
-export interface NftPlace {
+export interface NftObject {
   readonly family: "inet" | "ip" | "ip6";
   readonly table: string;
   readonly name: string;
@@ -16,18 +16,18 @@ export interface NftPlace {
 
 /** agent/os/netlink/kernel-rules.ts */
 export interface KernelRules {
-  packets(counters: readonly NftPlace[]): readonly (number | undefined)[];
-  chainState(chain: NftPlace): string | undefined;
+  packets(counters: readonly NftObject[]): readonly (number | undefined)[];
+  chainState(chain: NftObject): string | undefined;
   isDormant(table: string): boolean;
   generation(): number | undefined;
-  fingerprint(counters: readonly NftPlace[], ipsets: readonly string[]): () => number | undefined;
-  resetQuota(quota: NftPlace): void;
+  fingerprint(counters: readonly NftObject[], ipsets: readonly string[]): () => number | undefined;
+  resetQuota(quota: NftObject): void;
   elementsOfIpset(name: string): number | undefined;
   legacyEntries(family: "ip" | "ip6", table: string): number | undefined;
   routes(): readonly number[];
 }
 
-export interface RedirectWatchDeps {
+export interface DriftDetectorDeps {
   readonly kernel: KernelRules;
   readonly timers: Timers;
   readonly log: Log;
@@ -38,40 +38,40 @@ export interface RedirectWatchDeps {
   /** Takes away what only this process can. */
   remove(): Promise<void>;
   /** Tells conntrack of connections that it forgot. */
-  remind(): Promise<void>;
+  restoreConntrack(): Promise<void>;
   /** Compares everything with the plan, and mends it. Resolves when that is done. */
   repair(): Promise<void>;
 }
 
-const LOOK_EVERY_MS = 1_000;
+const CHECK_EVERY_MS = 1_000;
 /** Routes are read in one of so many looks, in case the kernel's report of a change was lost. */
-const ROUTES_EVERY_LOOKS = 5;
+const ROUTES_EVERY_CHECKS = 5;
 /** Chains are read whenever the kernel counted a transaction, and in one of so many looks anyway. */
-const READ_EVERY_LOOKS = 60;
+const READ_EVERY_CHECKS = 60;
 /** The kernel counts an ipset's elements by walking through them. So larger sets are counted less often, at this many elements a look.
  *  A caller that a lost element concerns is refused by the guard, which causes a look at once. */
-const ELEMENTS_PER_LOOK = 500;
+const ELEMENTS_PER_CHECK = 500;
 /** After a repair: a program that reloads a firewall may not be through with it. */
-const LOOK_AGAIN_MS = 250;
+const RECHECK_MS = 250;
 /** Another program may hold iptables' lock for a while. */
 const REPAIR_AGAIN_MS = 5_000;
 /** Repairs in a row. Then each waits for REPAIR_AGAIN_MS, so that a program that removes the rules again and again does not keep the agent busy. */
 const REPAIRS_MAX = 10;
 /** A second without changes makes up for this part of a repair. */
-const REST = 0.1;
+const REPAIR_DECAY = 0.1;
 /** Whoever is refused on purpose, again and again, must not keep the agent busy. */
-const LOOKS_BETWEEN_TELLING = 10;
-const CALLERS_TOLD_MAX = 5;
+const CHECKS_BETWEEN_LOGS = 10;
+const CLIENTS_LOGGED_MAX = 5;
 
 const REDIRECT = NFT_TABLE.replace("inet ", "");
 const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
-const FORGOTTEN = { family: "inet", table: GUARD, name: "forgotten" } as const;
+const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "forgotten" } as const;
 
 /** Packets that the guards counted. */
 interface Counts {
   /** Of connections that conntrack does not know. */
-  readonly forgotten: number;
+  readonly untracked: number;
   /** First packets, by guard, the held one first; undefined: there is no such guard. */
   readonly refused: readonly (number | undefined)[];
 }
@@ -79,18 +79,18 @@ interface Counts {
 /** Texts by the place they were read from. */
 type Reading = ReadonlyMap<string, string>;
 
-export class RedirectWatch {
-  readonly #deps: RedirectWatchDeps;
+export class DriftDetector {
+  readonly #deps: DriftDetectorDeps;
   #timer: Timer | undefined;
-  #places: readonly NftPlace[] = [];
-  #guardPlaces: readonly NftPlace[] = [];
+  #chains: readonly NftObject[] = [];
+  #guardChains: readonly NftObject[] = [];
   #ipsets: readonly string[] = [];
   /** 1: the fingerprint covers the ipsets. */
-  #ipsetsEveryLooks = 1;
+  #ipsetsEveryChecks = 1;
   #known: Reading = new Map();
   /** Of the kernel's tables, when they were read last. */
   #generation: number | undefined;
-  #looksSinceRead = 0;
+  #checksSinceRead = 0;
   #fingerprint: () => number | undefined = () => undefined;
   /** Taken before the last close look. */
   #lastFingerprint: number | undefined;
@@ -102,23 +102,23 @@ export class RedirectWatch {
   #repairs = 0;
   #refused = 0;
   /** Packets of forgotten connections, now and when the bell was last made ready. */
-  #forgotten = 0;
-  #rungFor = 0;
-  #toldRefused = 0;
+  #untracked = 0;
+  #untrackedAtReset = 0;
+  #loggedRefused = 0;
   /** Counters of refused connections, the held guard's first. */
-  #counters: readonly NftPlace[] = [];
-  #isAway = false;
+  #counters: readonly NftObject[] = [];
+  #isRemoved = false;
   /** Nothing that it can see changed. */
   #isComparing = false;
   /** Until begin() says what there should be. */
   #isStopped = true;
-  #isUnsure = false;
+  #needsCompare = false;
   /** When it was last as planned. */
   #hadGuard = false;
   /** At first all that the kernel remembers: what happened while no agent ran. */
-  #looksSinceTold = REFUSED_SECONDS;
+  #checksSinceLog = REFUSED_SECONDS;
 
-  constructor(deps: RedirectWatchDeps) {
+  constructor(deps: DriftDetectorDeps) {
     this.#deps = deps;
   }
 
@@ -134,7 +134,7 @@ export class RedirectWatch {
 
   /** The kernel is as planned now. `openTable`: what guards the ports that are open while no agent runs. `hasChanged`: rules were made or mended; another
    *  program may have changed them since, before they are read here, so all are compared once more. */
-  begin(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
+  start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
     if (hasChanged && this.#isComparing && this.#isIntact)
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
     const isFirst = this.#known.size === 0;
@@ -142,8 +142,8 @@ export class RedirectWatch {
     this.#counters = [GUARD, COPY, openTable]
       .filter((table) => table !== undefined)
       .map((table) => ({ family: "inet", table, name: "refused" }));
-    this.#places = placesOf(plan);
-    this.#guardPlaces = guardPlacesOf(plan);
+    this.#chains = chainObjects(plan);
+    this.#guardChains = guardChainObjects(plan);
     this.#ipsets =
       plan.backend === "nft" ? [] : plan.families.map((family) => setName("endpoints", family));
     this.#generation = this.#deps.kernel.generation();
@@ -153,12 +153,12 @@ export class RedirectWatch {
     this.#knownLegacy = this.#readLegacy();
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
-    this.#isUnsure = hasChanged || this.#differences(this.#atStop).length > 0;
+    this.#needsCompare = hasChanged || this.#differences(this.#atStop).length > 0;
     // The first time there is no earlier reading. What is missing now may have gone since the comparison.
-    this.#isUnsure ||= isFirst && [...this.#known.values()].includes("-");
+    this.#needsCompare ||= isFirst && [...this.#known.values()].includes("-");
     this.#hadGuard = counts.refused[0] !== undefined;
     this.#isStopped = false;
-    this.#lookSoon(this.#isUnsure ? LOOK_AGAIN_MS : LOOK_EVERY_MS);
+    this.#scheduleCheck(this.#needsCompare ? RECHECK_MS : CHECK_EVERY_MS);
   }
 
   /** Without the guard, a lost element lets plaintext pass. So the ipsets are then counted at every look. */
@@ -167,15 +167,18 @@ export class RedirectWatch {
       (sum, name) => sum + (Number(this.#known.get(name)) || 0),
       0,
     );
-    this.#ipsetsEveryLooks = hasGuard ? Math.max(1, Math.ceil(elements / ELEMENTS_PER_LOOK)) : 1;
-    const ipsets = this.#ipsetsEveryLooks === 1 ? this.#ipsets : [];
-    this.#fingerprint = this.#deps.kernel.fingerprint([FORGOTTEN, ...this.#counters], ipsets);
+    this.#ipsetsEveryChecks = hasGuard ? Math.max(1, Math.ceil(elements / ELEMENTS_PER_CHECK)) : 1;
+    const ipsets = this.#ipsetsEveryChecks === 1 ? this.#ipsets : [];
+    this.#fingerprint = this.#deps.kernel.fingerprint(
+      [UNTRACKED_COUNTER, ...this.#counters],
+      ipsets,
+    );
     this.#lastFingerprint = undefined;
   }
 
   /** Instead of begin(), after a change of endpoints alone. That change compared nothing, so a comparison that was due stays due. */
-  goOn(plan: RedirectPlan, openTable: string | undefined, growth: Growth): void {
-    const wasUnsure = this.#isUnsure;
+  onEndpointsChanged(plan: RedirectPlan, openTable: string | undefined, growth: Growth): void {
+    const neededCompare = this.#needsCompare;
     const expected = new Map(this.#known);
     for (const family of plan.families) {
       const name = setName("endpoints", family);
@@ -184,14 +187,14 @@ export class RedirectWatch {
     }
     const hasLegacyChanged = this.#readLegacy() !== this.#knownLegacy;
     this.#atStop = expected;
-    this.begin(plan, openTable);
-    this.#isUnsure ||= wasUnsure || hasLegacyChanged;
+    this.start(plan, openTable);
+    this.#needsCompare ||= neededCompare || hasLegacyChanged;
     // At once, because the next version would cancel the timer again.
-    if (this.#isUnsure) this.#lookSoon(0);
+    if (this.#needsCompare) this.#scheduleCheck(0);
   }
 
   /** The kernel is not as planned: the last change failed. */
-  beginAgain(): void {
+  scheduleRepair(): void {
     this.#timer?.cancel();
     this.#isStopped = false;
     this.#timer = this.#deps.timers.after(REPAIR_AGAIN_MS, () => void this.#deps.repair());
@@ -204,68 +207,68 @@ export class RedirectWatch {
   }
 
   /** Call when the kernel reports a change, the agent's own included. */
-  lookNow(): void {
+  checkNow(): void {
     const counts = this.#count();
-    this.#lookForForgotten(counts);
-    if (!this.#isIntact || this.#isAway || this.#repairs >= REPAIRS_MAX) return;
+    this.#checkUntracked(counts);
+    if (!this.#isIntact || this.#isRemoved || this.#repairs >= REPAIRS_MAX) return;
     if (this.#isStopped) {
       // We are changing the rules ourselves, and never remove all of them. begin() compares.
-      const isThere = this.#places.some(
-        (place) => this.#deps.kernel.chainState(place) !== undefined,
+      const isThere = this.#chains.some(
+        (chain) => this.#deps.kernel.chainState(chain) !== undefined,
       );
-      if (!isThere && this.#places.length > 0 && !this.#isLegacy && !this.#deps.isRemoved())
-        this.#tellChanged(this.#places.map(textOf));
+      if (!isThere && this.#chains.length > 0 && !this.#isLegacy && !this.#deps.isRemoved())
+        this.#logChanged(this.#chains.map(textOf));
       return;
     }
     if (!this.#findRefusals(counts) && this.#differences(this.#read(counts)).length === 0) return;
     this.#generation = this.#lastFingerprint = undefined; // all is read once more
-    this.#lookSoon(0);
+    this.#scheduleCheck(0);
   }
 
   /** The guard dropped a packet of a connection that conntrack does not know. */
-  #lookForForgotten({ forgotten }: Counts): void {
-    if (this.#places.length === 0) return; // nothing is applied yet, so nothing is known of them
-    const isNew = forgotten > this.#forgotten;
-    this.#forgotten = forgotten;
-    if (isNew) void this.#deps.remind();
+  #checkUntracked({ untracked }: Counts): void {
+    if (this.#chains.length === 0) return; // nothing is applied yet, so nothing is known of them
+    const isNew = untracked > this.#untracked;
+    this.#untracked = untracked;
+    if (isNew) void this.#deps.restoreConntrack();
   }
 
   /** True: somebody was refused, and that was not told lately. */
   #findRefusals(counts: Counts): boolean {
     const refused = counts.refused.reduce<number>((sum, count) => sum + (count ?? 0), 0);
-    if (refused < this.#toldRefused) this.#toldRefused = 0; // its rules were made anew
-    if (refused !== this.#refused || this.#forgotten !== this.#rungFor)
+    if (refused < this.#loggedRefused) this.#loggedRefused = 0; // its rules were made anew
+    if (refused !== this.#refused || this.#untracked !== this.#untrackedAtReset)
       for (const { table } of this.#counters)
-        this.#deps.kernel.resetQuota({ family: "inet", table, name: BELL });
+        this.#deps.kernel.resetQuota({ family: "inet", table, name: NOTIFY_QUOTA });
     this.#refused = refused;
-    this.#rungFor = this.#forgotten;
-    return refused > this.#toldRefused && this.#looksSinceTold > LOOKS_BETWEEN_TELLING;
+    this.#untrackedAtReset = this.#untracked;
+    return refused > this.#loggedRefused && this.#checksSinceLog > CHECKS_BETWEEN_LOGS;
   }
 
-  #lookSoon(afterMs = LOOK_EVERY_MS): void {
+  #scheduleCheck(afterMs = CHECK_EVERY_MS): void {
     if (this.#isStopped) return; // while it looked
     this.#timer?.cancel();
-    const slackMs = afterMs === LOOK_EVERY_MS ? SLACK_MS : 0;
-    this.#timer = this.#deps.timers.after(afterMs - slackMs, this.#glance, slackMs);
+    const slackMs = afterMs === CHECK_EVERY_MS ? SLACK_MS : 0;
+    this.#timer = this.#deps.timers.after(afterMs - slackMs, this.#quickCheck, slackMs);
   }
 
   /** Runs once a second for months, with cold caches. It compares one number, and looks closely only if that changed. */
-  readonly #glance = (): void => {
+  readonly #quickCheck = (): void => {
     const fingerprint = this.#fingerprint();
     const isSame = fingerprint !== undefined && fingerprint === this.#lastFingerprint;
     this.#lastFingerprint = fingerprint;
-    this.#looksSinceRead++;
-    if (this.#looksSinceRead % ROUTES_EVERY_LOOKS === 0 && !this.#hasKnownRoutes())
-      this.#looksSinceRead = READ_EVERY_LOOKS;
-    const every = this.#ipsetsEveryLooks;
-    if (every > 1 && this.#looksSinceRead % every === 0 && !this.#hasKnownIpsets())
-      this.#looksSinceRead = READ_EVERY_LOOKS;
-    if (!isSame || this.#looksSinceRead >= READ_EVERY_LOOKS || this.#hasWork()) {
-      void this.#look();
+    this.#checksSinceRead++;
+    if (this.#checksSinceRead % ROUTES_EVERY_CHECKS === 0 && !this.#hasKnownRoutes())
+      this.#checksSinceRead = READ_EVERY_CHECKS;
+    const every = this.#ipsetsEveryChecks;
+    if (every > 1 && this.#checksSinceRead % every === 0 && !this.#hasKnownIpsets())
+      this.#checksSinceRead = READ_EVERY_CHECKS;
+    if (!isSame || this.#checksSinceRead >= READ_EVERY_CHECKS || this.#hasWork()) {
+      void this.#fullCheck();
       return;
     }
-    this.#looksSinceTold++;
-    this.#lookSoon();
+    this.#checksSinceLog++;
+    this.#scheduleCheck();
   };
 
   #hasKnownRoutes(): boolean {
@@ -281,46 +284,47 @@ export class RedirectWatch {
 
   /** True for all that the fingerprint does not cover. */
   #hasWork(): boolean {
-    const isBusy = this.#isAway || this.#isUnsure || this.#repairs > 0;
+    const isBusy = this.#isRemoved || this.#needsCompare || this.#repairs > 0;
     return (
-      isBusy || this.#refused !== this.#toldRefused || this.#isLegacy || this.#deps.isRemoved()
+      isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy || this.#deps.isRemoved()
     );
   }
 
-  async #look(): Promise<void> {
-    const wasAway = this.#isAway;
-    this.#isAway = this.#deps.isRemoved();
-    if (!this.#isAway && !wasAway) return await this.#lookAtRules();
-    if (!this.#isAway) {
+  async #fullCheck(): Promise<void> {
+    const wasRemoved = this.#isRemoved;
+    this.#isRemoved = this.#deps.isRemoved();
+    if (!this.#isRemoved && !wasRemoved) return await this.#checkRules();
+    if (!this.#isRemoved) {
       // `meshctl redirect apply` may not be through with it: compared at the next look.
       this.#deps.log.info("the redirect is applied again");
-      this.#isUnsure = true;
-      this.#lookSoon();
+      this.#needsCompare = true;
+      this.#scheduleCheck();
       return;
     }
     await this.#deps.remove();
-    if (!wasAway)
+    if (!wasRemoved)
       this.#deps.log.warn(
         "`meshctl redirect remove` removed the redirect; it returns with the next version or `meshctl redirect apply`",
       );
-    this.#lookSoon();
+    this.#scheduleCheck();
   }
 
-  async #lookAtRules(): Promise<void> {
+  async #checkRules(): Promise<void> {
     const { repair } = this.#deps;
-    this.#looksSinceTold++;
+    this.#checksSinceLog++;
     const counts = this.#count();
-    this.#lookForForgotten(counts);
-    const isToTell = this.#findRefusals(counts);
-    const now = this.#hasNews() ? this.#read(counts) : this.#readUnreported(counts);
+    this.#checkUntracked(counts);
+    const shouldLog = this.#findRefusals(counts);
+    const now = this.#mustReadChains() ? this.#read(counts) : this.#readUnreported(counts);
     const changed = this.#differences(now);
-    if (isToTell) await this.#tell();
-    if (changed.length > 0) this.#tellChanged(changed);
-    const isUnsure = this.#isUnsure || isToTell || this.#readLegacy() !== this.#knownLegacy;
+    if (shouldLog) await this.#logRefusals();
+    if (changed.length > 0) this.#logChanged(changed);
+    const needsCompare =
+      this.#needsCompare || shouldLog || this.#readLegacy() !== this.#knownLegacy;
     if (this.#isStopped) return;
-    if (changed.length === 0) this.#repairs = Math.max(0, this.#repairs - REST);
-    if (changed.length === 0 && !isUnsure) this.#lookSoon();
-    else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.beginAgain();
+    if (changed.length === 0) this.#repairs = Math.max(0, this.#repairs - REPAIR_DECAY);
+    if (changed.length === 0 && !needsCompare) this.#scheduleCheck();
+    else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
     else {
       this.#isComparing = changed.length === 0;
       await repair(); // which begins anew
@@ -328,7 +332,7 @@ export class RedirectWatch {
     }
   }
 
-  #tellChanged(changed: readonly string[]): void {
+  #logChanged(changed: readonly string[]): void {
     this.#isIntact = false;
     const { log } = this.#deps;
     if (this.#hadGuard && this.#count().refused[0] === undefined)
@@ -342,30 +346,33 @@ export class RedirectWatch {
       );
   }
 
-  async #tell(): Promise<void> {
-    const connections = this.#refused - this.#toldRefused;
-    const seconds = Math.min(this.#looksSinceTold, REFUSED_SECONDS);
-    this.#toldRefused = this.#refused;
-    this.#looksSinceTold = 0;
+  async #logRefusals(): Promise<void> {
+    const connections = this.#refused - this.#loggedRefused;
+    const seconds = Math.min(this.#checksSinceLog, REFUSED_SECONDS);
+    this.#loggedRefused = this.#refused;
+    this.#checksSinceLog = 0;
     const from = await this.#deps.listRefused(seconds + 1);
     this.#deps.log.warn("refused plaintext connections that were not redirected", {
       connections,
-      from: from.slice(0, CALLERS_TOLD_MAX),
+      from: from.slice(0, CLIENTS_LOGGED_MAX),
     });
   }
 
   #count(): Counts {
-    const [forgotten = 0, ...refused] = this.#deps.kernel.packets([FORGOTTEN, ...this.#counters]);
-    return { forgotten, refused };
+    const [untracked = 0, ...refused] = this.#deps.kernel.packets([
+      UNTRACKED_COUNTER,
+      ...this.#counters,
+    ]);
+    return { untracked, refused };
   }
 
   /** False: the chains are as they were read last. */
-  #hasNews(): boolean {
+  #mustReadChains(): boolean {
     const generation = this.#deps.kernel.generation();
     const isSame = generation !== undefined && generation === this.#generation;
     this.#generation = generation;
-    if (isSame && this.#looksSinceRead < READ_EVERY_LOOKS) return false;
-    this.#looksSinceRead = 0;
+    if (isSame && this.#checksSinceRead < READ_EVERY_CHECKS) return false;
+    this.#checksSinceRead = 0;
     return true;
   }
 
@@ -373,11 +380,11 @@ export class RedirectWatch {
   #read(counts: Counts): Reading {
     const { kernel } = this.#deps;
     const reading = this.#readUnreported(counts);
-    for (const place of this.#places) reading.set(textOf(place), kernel.chainState(place) ?? "-");
+    for (const chain of this.#chains) reading.set(textOf(chain), kernel.chainState(chain) ?? "-");
     // One entry for each table, so that the log does not list every chain of a guard that is gone.
     for (const table of [GUARD, COPY]) {
-      const chains = this.#guardPlaces.filter((place) => place.table === table);
-      reading.set(`chains of ${table}`, chains.map((place) => kernel.chainState(place)).join("/"));
+      const chains = this.#guardChains.filter((chain) => chain.table === table);
+      reading.set(`chains of ${table}`, chains.map((chain) => kernel.chainState(chain)).join("/"));
     }
     for (const table of [REDIRECT, GUARD, COPY])
       reading.set(`flags of ${table}`, kernel.isDormant(table) ? "-" : "+");
@@ -404,7 +411,7 @@ export class RedirectWatch {
   /** Foreign rules count too, so a change says only that all is to be compared. */
   #readLegacy(): string {
     const tables = new Set(
-      this.#places.flatMap(({ family, table }) =>
+      this.#chains.flatMap(({ family, table }) =>
         family === "inet" ? [] : [`${family} ${table}` as const],
       ),
     );
@@ -417,16 +424,16 @@ export class RedirectWatch {
   }
 }
 
-const textOf = ({ family, table, name }: NftPlace): string => `${family} ${table} ${name}`;
+const textOf = ({ family, table, name }: NftObject): string => `${family} ${table} ${name}`;
 
 /** The plain guard has the held one's name, and no chain that the held one lacks. */
-const guardPlacesOf = (plan: RedirectPlan): NftPlace[] =>
+const guardChainObjects = (plan: RedirectPlan): NftObject[] =>
   (["held", "copy"] as const).flatMap((form) => {
     const table = form === "held" ? GUARD : COPY;
     return guardChains(plan, form).map(({ name }) => ({ family: "inet" as const, table, name }));
   });
 
-function placesOf(plan: RedirectPlan): NftPlace[] {
+function chainObjects(plan: RedirectPlan): NftObject[] {
   if (plan.backend === "nft")
     return nftChains(plan).map(({ name }) => ({ family: "inet", table: REDIRECT, name }));
   return plan.families.flatMap((family) =>

@@ -8,17 +8,17 @@ import type { Runner } from "../os/process/exec.ts";
 import { applyRedirect, chooseBackend, redirectStatus } from "./backends/apply.ts";
 import type { EmptyNetwork } from "./empty-network.ts";
 import { findGaps, type Gap } from "./guard/capabilities.ts";
-import { withinAbilities } from "./guard/guard.ts";
+import { restrictToSupported } from "./guard/guard.ts";
 import type { RedirectInput } from "./plan/input.ts";
 import { planRedirect } from "./plan/plan.ts";
 import { type RedirectSettings, VIP4_RANGE, VIP6_RANGE } from "./redirect-input.ts";
 
-export type TrialOutcome =
+export type DryRunOutcome =
   | { readonly is: "works"; readonly backend: string }
   | { readonly is: "fails"; readonly reason: string }
   | { readonly is: "not_tried"; readonly reason: string };
 
-export interface TrialSettings {
+export interface DryRunSettings {
   readonly backend: RedirectSettings["backend"];
   readonly mode: RedirectSettings["mode"];
   readonly dns: boolean;
@@ -34,10 +34,10 @@ const RESOLVERS = ["192.0.2.53", "2001:db8::53"];
 const AGENT_UID = 65_533;
 const APP_UID = 65_532;
 
-export async function tryRedirect(
-  settings: TrialSettings,
+export async function dryRunRedirect(
+  settings: DryRunSettings,
   openNetwork: () => Promise<Result<EmptyNetwork, string>>,
-): Promise<TrialOutcome> {
+): Promise<DryRunOutcome> {
   const network = await openNetwork();
   if (!network.ok) return { is: "not_tried", reason: network.error };
   try {
@@ -48,13 +48,13 @@ export async function tryRedirect(
   }
 }
 
-async function tryIn(runner: Runner, settings: TrialSettings): Promise<Result<string, string>> {
+async function tryIn(runner: Runner, settings: DryRunSettings): Promise<Result<string, string>> {
   const { backend: wanted } = settings;
   // Local routes need it.
   await runner.run(["ip", "link", "set", "lo", "up"]);
   const backend = wanted === "auto" ? await chooseBackend(runner) : ok(wanted);
   if (!backend.ok) return backend;
-  const { input } = await withinAbilities(sampleInput(backend.value, settings), runner);
+  const { input } = await restrictToSupported(sampleInput(backend.value, settings), runner);
   const plan = planRedirect(input);
   if (!plan.ok) return { ok: false, error: plan.error.map((p) => p.reason).join("; ") };
   const applied = await applyRedirect(plan.value, runner);
@@ -68,7 +68,10 @@ async function tryIn(runner: Runner, settings: TrialSettings): Promise<Result<st
 }
 
 /** The features that this host lacks, for `meshctl check`. Needs root. */
-export async function kernelGaps(settings: TrialSettings, runner: Runner): Promise<readonly Gap[]> {
+export async function kernelGaps(
+  settings: DryRunSettings,
+  runner: Runner,
+): Promise<readonly Gap[]> {
   const plan = planRedirect(sampleInput("nft", settings));
   if (!plan.ok) throw new Error("the sample plan is invalid: this is a bug");
   return findGaps(plan.value, { runner, hasOnlyCgroupV1: hasOnlyCgroupV1() });
@@ -76,7 +79,7 @@ export async function kernelGaps(settings: TrialSettings, runner: Runner): Promi
 
 function sampleInput(
   backend: RedirectInput["backend"],
-  { mode, dns, hasIpv6 }: TrialSettings,
+  { mode, dns, hasIpv6 }: DryRunSettings,
 ): RedirectInput {
   return {
     ...{ backend, mode, hasIpv6, agentUid: AGENT_UID },

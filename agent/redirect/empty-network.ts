@@ -12,20 +12,20 @@ export interface EmptyNetwork {
 /** It ends with this process at the latest: what keeps it reads from a pipe of ours. */
 export function openEmptyNetwork(): Promise<Result<EmptyNetwork, string>> {
   return new Promise((resolve) => {
-    const held = spawn("unshare", ["--net", "--", "sh", "-c", "echo up; exec cat"], {
+    const child = spawn("unshare", ["--net", "--", "sh", "-c", "echo up; exec cat"], {
       stdio: ["pipe", "pipe", "pipe"],
       env: { ...process.env, PATH: `${process.env["PATH"] ?? ""}:/usr/bin:/bin` },
     });
-    let said = "";
-    held.stdin.on("error", () => {}); // it left first: told below
-    held.stderr.setEncoding("utf8").on("data", (text: string) => {
-      if (said.length < 1_000) said += text;
+    let stderr = "";
+    child.stdin.on("error", () => {}); // it left first: told below
+    child.stderr.setEncoding("utf8").on("data", (text: string) => {
+      if (stderr.length < 1_000) stderr += text;
     });
-    held.on("error", (error) => resolve(err(error.message)));
-    held.on("close", () => resolve(err(said.trim() || "unshare ended")));
-    held.stdout.once("data", () => {
-      const runner = hostRunner(["nsenter", `--net=/proc/${held.pid}/ns/net`, "--"]);
-      resolve(ok({ runner, close: () => held.stdin.end() }));
+    child.on("error", (error) => resolve(err(error.message)));
+    child.on("close", () => resolve(err(stderr.trim() || "unshare ended")));
+    child.stdout.once("data", () => {
+      const runner = hostRunner(["nsenter", `--net=/proc/${child.pid}/ns/net`, "--"]);
+      resolve(ok({ runner, close: () => child.stdin.end() }));
     });
   });
 }

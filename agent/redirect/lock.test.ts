@@ -2,15 +2,15 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { changeAlone } from "./lock.ts";
+import { withRedirectLock } from "./lock.ts";
 
 test("a change begins when the one before it has ended, in whichever process that is", async () => {
   const directory = mkdtempSync(join(tmpdir(), "change-alone-"));
-  const place = { path: join(directory, "guard"), uid: 0 };
+  const lock = { path: join(directory, "guard"), uid: 0 };
   const seen: string[] = [];
   // Locks belong to the open file, so two calls here are like two processes.
-  const first = changeAlone(place, async () => {
-    const second = changeAlone(place, async () => void seen.push("second"));
+  const first = withRedirectLock(lock, async () => {
+    const second = withRedirectLock(lock, async () => void seen.push("second"));
     const other = Bun.spawnSync(["flock", "--nonblock", directory, "true"]);
     seen.push(`another process: ${other.exitCode}`);
     await new Promise((resolve) => setTimeout(resolve, 30));
@@ -24,10 +24,10 @@ test("a change begins when the one before it has ended, in whichever process tha
 
 test("a change that fails ends the lock, and a host without a state directory needs none", async () => {
   const directory = mkdtempSync(join(tmpdir(), "change-alone-"));
-  const place = { path: join(directory, "guard"), uid: 0 };
-  const failing = changeAlone(place, () => Promise.reject(new Error("no")));
+  const lock = { path: join(directory, "guard"), uid: 0 };
+  const failing = withRedirectLock(lock, () => Promise.reject(new Error("no")));
   await expect(failing).rejects.toThrow("no");
-  expect(await changeAlone(place, async () => "done")).toBe("done");
+  expect(await withRedirectLock(lock, async () => "done")).toBe("done");
   rmSync(directory, { recursive: true });
-  expect(await changeAlone(place, async () => "done")).toBe("done");
+  expect(await withRedirectLock(lock, async () => "done")).toBe("done");
 });

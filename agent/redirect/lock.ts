@@ -3,25 +3,28 @@
 import { dirname } from "node:path";
 import { errnoReader, mapArena } from "../os/sys/ffi.ts";
 import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "../os/sys/libc.ts";
-import type { HolderPlace } from "./guard/owner-process.ts";
+import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 
 /** A process that hangs must not keep the operator from removing the redirect. */
 const WAITS_MAX_MS = 10_000;
-const LOOK_AGAIN_MS = 10;
+const RETRY_MS = 10;
 
 const openNative = () => ({ libc: openLibc(), errno: errnoReader(), arena: mapArena(4_096) });
 let native: ReturnType<typeof openNative> | undefined;
 
 /** Do not nest calls: the inner one would wait for the outer one. */
-export async function changeAlone<T>(place: HolderPlace, change: () => Promise<T>): Promise<T> {
+export async function withRedirectLock<T>(
+  guardOwner: GuardOwnerConfig,
+  change: () => Promise<T>,
+): Promise<T> {
   native ??= openNative();
   const { libc, errno } = native;
-  const fd = openDirectory(dirname(place.path), native);
+  const fd = openDirectory(dirname(guardOwner.path), native);
   const startMs = performance.now();
   // Any other error: a file system without locks.
   while (fd >= 0 && libc.flock(fd, LOCK_EX | LOCK_NB) !== 0 && errno() === EAGAIN) {
     if (performance.now() - startMs > WAITS_MAX_MS) break;
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
   try {
     return await change();

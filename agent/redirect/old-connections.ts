@@ -3,12 +3,12 @@ import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { InboundPort } from "../policy/local-workload.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { Bypass, Guarded } from "./guard/bypasses.ts";
+import type { Bypass, GuardedPorts } from "./guard/bypasses.ts";
 
 export interface OldConnectionsDeps {
   readonly log: Log;
   cut(
-    guarded: Guarded,
+    guarded: GuardedPorts,
   ): Promise<Result<{ readonly cut: number; readonly left: readonly Bypass[] }, string>>;
 }
 
@@ -17,25 +17,25 @@ export class OldConnections {
   /** The strict ports without any. */
   #done: readonly number[] = [];
   /** Places of other programs. */
-  #taken: readonly string[] = [];
+  #portConflicts: readonly string[] = [];
 
   constructor(deps: OldConnectionsDeps) {
     this.#deps = deps;
   }
 
   /** Call when redirect and guard stand, so that no further one begins. `isAfterGap`: some may have begun meanwhile. */
-  async follow(snapshot: Snapshot, isAfterGap: boolean): Promise<void> {
+  async update(snapshot: Snapshot, isAfterGap: boolean): Promise<void> {
     const { log, cut } = this.#deps;
     const strict = portsOf(snapshot).strict;
-    const { taken = [] } = snapshot.host;
+    const { portConflicts = [] } = snapshot.host;
     // The app may have begun to listen where another program was, a moment before it was guarded there.
-    const isFreed = this.#taken.some((place) => !taken.includes(place));
-    this.#taken = taken;
+    const isFreed = this.#portConflicts.some((address) => !portConflicts.includes(address));
+    this.#portConflicts = portConflicts;
     const isNew = (port: number): boolean => isAfterGap || isFreed || !this.#done.includes(port);
     const ports = strict.filter(isNew);
     this.#done = strict;
     if (ports.length === 0) return;
-    const done = await cut({ ports, taken });
+    const done = await cut({ ports, portConflicts });
     if (!done.ok) {
       log.warn("cannot look for plaintext connections to STRICT ports", { reason: done.error });
       return;

@@ -1,6 +1,6 @@
 // The redirect's plan for a snapshot. Endpoints of packed services are listed only while a change of the kernel needs them (record 84).
 import { err, ok, type Result } from "../base/result.ts";
-import { changedPlaces, wholeSnapshot } from "../policy/lookup/snapshot-parts.ts";
+import { changedParts, wholeSnapshot } from "../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { isSameButEndpoints } from "./guard/apply.ts";
 import type { RedirectInput } from "./plan/input.ts";
@@ -61,9 +61,8 @@ export class PlannedRedirect {
     const isAlike =
       before !== undefined &&
       isSameButEndpoints(before.rules, this.rules) &&
-      before.#ownPlaces === this.#ownPlaces;
-    const [old, now] =
-      (isAlike ? changedPlaces(before.#snapshot, this.#snapshot) : undefined) ?? [];
+      before.#localKey === this.#localKey;
+    const [old, now] = (isAlike ? changedParts(before.#snapshot, this.#snapshot) : undefined) ?? [];
     const plan = this.#withEndpointsOf(now ?? wholeSnapshot(this.#snapshot));
     if (!plan.ok) return plan;
     const known = before && old && before.#withEndpointsOf(old);
@@ -72,7 +71,7 @@ export class PlannedRedirect {
   }
 
   /** All that decides whether an unchanged endpoint is listed. */
-  get #ownPlaces(): string {
+  get #localKey(): string {
     const openPorts = this.#workloads.flatMap((workload) => workload.openPorts ?? []);
     return `${this.#snapshot.host.addresses} ${openPorts}`;
   }

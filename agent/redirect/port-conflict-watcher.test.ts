@@ -3,7 +3,7 @@ import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import type { Listening } from "../os/host/listening.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { LOOK_EVERY_MS, TakenWatch } from "./port-conflict-watcher.ts";
+import { CHECK_EVERY_MS, PortConflictWatcher } from "./port-conflict-watcher.ts";
 
 const [SHOP, OTHER] = [1001, 1002];
 const snapshot = {
@@ -23,9 +23,9 @@ function world(known: readonly string[] | "old kernel" = []) {
   const clock = new VirtualClock();
   const host = { sockets: [] as readonly Listening[], lists: 0 };
   const done: string[] = [];
-  const note = (what: string, { host: { taken = [] } }: Snapshot): void =>
-    void done.push(`${what} ${taken.join()}`);
-  const watch = new TakenWatch({
+  const note = (target: string, { host: { portConflicts: taken = [] } }: Snapshot): void =>
+    void done.push(`${target} ${taken.join()}`);
+  const watch = new PortConflictWatcher({
     ...{ timers: clock, log: SILENT_LOG },
     host: {
       owners: { uidOf: () => undefined },
@@ -36,7 +36,7 @@ function world(known: readonly string[] | "old kernel" = []) {
         host.lists++;
         return { ok: true, value: host.sockets };
       },
-      listTaken: async () => (known === "old kernel" ? undefined : known),
+      listPortConflicts: async () => (known === "old kernel" ? undefined : known),
     },
     setSnapshot: (seen) => note("threads", seen),
     redirect: async (seen) => note("redirect", seen),
@@ -44,21 +44,21 @@ function world(known: readonly string[] | "old kernel" = []) {
   const after = async (sockets: readonly Listening[], seconds = 2): Promise<string[]> => {
     host.sockets = sockets;
     for (let i = 0; i < seconds; i++) {
-      clock.pass(LOOK_EVERY_MS);
-      for (let turn = 0; turn < 10; turn++) await Promise.resolve();
+      clock.pass(CHECK_EVERY_MS);
+      for (let tick = 0; tick < 10; tick++) await Promise.resolve();
     }
     return done.splice(0);
   };
-  const follow = (version = snapshot): Promise<void> => {
-    watch.begin(version);
-    return watch.follow();
+  const apply = (version = snapshot): Promise<void> => {
+    watch.setVersion(version);
+    return watch.apply();
   };
-  return { watch, host, after, done, follow };
+  return { watch, host, after, done, apply };
 }
 
 test("a program that starts later has its address within two seconds, and keeps it while it restarts", async () => {
-  const { watch, after, done, follow } = world();
-  await follow();
+  const { watch, after, done, apply } = world();
+  await apply();
   expect(done.splice(0)).toEqual(["redirect "]);
   const app = at("10.0.0.10", SHOP);
   expect(await after([app])).toEqual([]);
@@ -66,38 +66,38 @@ test("a program that starts later has its address within two seconds, and keeps 
   expect(await after([app, at("10.0.0.20", OTHER)], 1)).toEqual(taken);
   expect(await after([app])).toEqual([]);
   expect(await after([])).toEqual([]);
-  expect(watch.taken).toEqual(["10.0.0.20 8090"]);
+  expect(watch.portConflicts).toEqual(["10.0.0.20 8090"]);
   expect(await after([at("*", SHOP)], 1)).toEqual(["threads ", "redirect "]);
   watch.stop();
   expect(await after([app, at("10.0.0.20", OTHER)])).toEqual([]);
 });
 
 test("data threads that have a new version are not given the one before", async () => {
-  const { watch, host, after, done, follow } = world();
+  const { watch, host, after, done, apply } = world();
   host.sockets = [at("10.0.0.10", SHOP)];
-  await follow();
-  const next = watch.begin({ ...snapshot });
+  await apply();
+  const next = watch.setVersion({ ...snapshot });
   expect(await after([at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)])).toEqual(["redirect "]);
-  expect(next.host.taken).toBeUndefined();
-  await watch.follow();
+  expect(next.host.portConflicts).toBeUndefined();
+  await watch.apply();
   expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
 });
 
 test("an agent that restarts leaves alone what its predecessor did", async () => {
-  const { host, done, follow } = world(["10.0.0.20 8090"]);
+  const { host, done, apply } = world(["10.0.0.20 8090"]);
   host.sockets = [at("10.0.0.10", SHOP)];
-  await follow();
+  await apply();
   expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
 });
 
 test("apps that listen on all addresses cost no look at who they are, and an old kernel gets no exceptions", async () => {
-  const { host, after, follow } = world();
+  const { host, after, apply } = world();
   host.sockets = [at("*", SHOP)];
-  await follow();
+  await apply();
   await after(host.sockets, 5);
   expect(host.lists).toBe(0);
   const old = world("old kernel");
   old.host.sockets = [at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)];
-  await old.follow();
+  await old.apply();
   expect(old.done).toEqual(["redirect "]);
 });

@@ -12,10 +12,10 @@ import {
 } from "../os/host/listening.ts";
 import { hostRunner } from "../os/process/exec.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { listTaken } from "./guard/exemptions.ts";
-import { type HostSockets, withTaken } from "./port-conflicts.ts";
+import { listPortConflicts } from "./guard/exemptions.ts";
+import { type HostSockets, withPortConflicts } from "./port-conflicts.ts";
 
-export const LOOK_EVERY_MS = 2_000;
+export const CHECK_EVERY_MS = 2_000;
 
 /** The kernel tells when they change; this is for hosts where it cannot. */
 const READ_ADDRESSES_EVERY = 10;
@@ -31,7 +31,7 @@ export interface HostView {
   /** The agent's own sockets left out. */
   list(): Promise<Result<readonly Listening[], string>>;
   /** Places that the kernel's rules leave alone now; undefined: they cannot do that here. */
-  listTaken(): Promise<readonly string[] | undefined>;
+  listPortConflicts(): Promise<readonly string[] | undefined>;
 }
 
 export function thisHost(): HostView {
@@ -39,11 +39,11 @@ export function thisHost(): HostView {
   const agentUid = process.getuid?.();
   let kernel: ListeningSockets | undefined; // not before traffic flows
   let addresses: readonly string[] | undefined;
-  let looks = 0;
+  let calls = 0;
   return {
     owners: { uidOf },
     addresses: () => {
-      if (looks++ % READ_ADDRESSES_EVERY === 0) addresses = undefined;
+      if (calls++ % READ_ADDRESSES_EVERY === 0) addresses = undefined;
       addresses ??= everyAddress();
       return addresses;
     },
@@ -60,11 +60,11 @@ export function thisHost(): HostView {
         ? { ok: true, value: listed.value.filter(({ uid }) => uid !== agentUid) }
         : listed;
     },
-    listTaken: () => listTaken(runner),
+    listPortConflicts: () => listPortConflicts(runner),
   };
 }
 
-export interface TakenWatchDeps {
+export interface PortConflictWatcherDeps {
   readonly host: HostView;
   readonly timers: Timers;
   readonly log: Log;
@@ -73,8 +73,8 @@ export interface TakenWatchDeps {
   redirect(snapshot: Snapshot): Promise<void>;
 }
 
-export class TakenWatch {
-  readonly #deps: TakenWatchDeps;
+export class PortConflictWatcher {
+  readonly #deps: PortConflictWatcherDeps;
   #timer: Timer | undefined;
   /** As it was compiled. */
   #snapshot: Snapshot | undefined;
@@ -86,50 +86,50 @@ export class TakenWatch {
   #text = "";
   #sockets: readonly Listening[] = [];
   /** Undefined: not asked yet. */
-  #isAble: boolean | undefined;
-  #taken: ReadonlySet<string> = new Set();
+  #canExclude: boolean | undefined;
+  #portConflicts: ReadonlySet<string> = new Set();
   #problem = "";
 
-  constructor(deps: TakenWatchDeps) {
+  constructor(deps: PortConflictWatcherDeps) {
     this.#deps = deps;
   }
 
   /** Places of other programs (agent/base/net/listen-address.ts). */
-  get taken(): readonly string[] {
-    return [...this.#taken];
+  get portConflicts(): readonly string[] {
+    return [...this.#portConflicts];
   }
 
   /** A version as the host was when it was last looked at. */
-  seen(snapshot: Snapshot): Snapshot {
+  withConflicts(snapshot: Snapshot): Snapshot {
     const { owners, addresses } = this.#deps.host;
-    return this.#isAble !== true
+    return this.#canExclude !== true
       ? snapshot
-      : withTaken(snapshot, {
+      : withPortConflicts(snapshot, {
           owners,
           addresses: addresses(),
           sockets: this.#sockets,
-          before: this.#taken,
+          before: this.#portConflicts,
         });
   }
 
   /** A new version for the data threads. They no longer get the one before. */
-  begin(snapshot: Snapshot): Snapshot {
+  setVersion(snapshot: Snapshot): Snapshot {
     this.stop();
-    const seen = this.seen(snapshot);
+    const withConflicts = this.withConflicts(snapshot);
     this.#snapshot = snapshot;
-    this.#served = keyOf(seen);
-    return seen;
+    this.#served = keyOf(withConflicts);
+    return withConflicts;
   }
 
   /** Redirects as the version wants it on the host as it is, and goes on looking. */
-  async follow(): Promise<void> {
+  async apply(): Promise<void> {
     const snapshot = this.#snapshot;
     if (snapshot === undefined) return;
     this.#isStopped = false;
-    await this.#look(snapshot);
+    await this.#check(snapshot);
     if (this.#snapshot !== snapshot) return; // another one came meanwhile
-    await this.#deps.redirect(this.#serve(snapshot) ?? this.seen(snapshot));
-    this.#lookSoon(snapshot);
+    await this.#deps.redirect(this.#serve(snapshot) ?? this.withConflicts(snapshot));
+    this.#scheduleCheck(snapshot);
   }
 
   hostChanged(): void {
@@ -141,46 +141,46 @@ export class TakenWatch {
     this.#timer?.cancel();
   }
 
-  #lookSoon(snapshot: Snapshot): void {
+  #scheduleCheck(snapshot: Snapshot): void {
     const hasPorts = snapshot.workloads.some(({ ports }) => ports.length > 0);
     if (this.#isStopped || this.#snapshot !== snapshot || !hasPorts) return;
     this.#timer?.cancel();
-    const look = () => void this.#lookAgain(snapshot);
-    this.#timer = this.#deps.timers.after(LOOK_EVERY_MS - SLACK_MS, look, SLACK_MS);
+    const check = () => void this.#recheck(snapshot);
+    this.#timer = this.#deps.timers.after(CHECK_EVERY_MS - SLACK_MS, check, SLACK_MS);
   }
 
-  async #lookAgain(snapshot: Snapshot): Promise<void> {
-    const hasChanged = await this.#look(snapshot);
+  async #recheck(snapshot: Snapshot): Promise<void> {
+    const hasChanged = await this.#check(snapshot);
     if (this.#isStopped || this.#snapshot !== snapshot) return;
-    const seen = hasChanged ? this.#serve(snapshot) : undefined;
-    if (seen !== undefined) await this.#deps.redirect(seen);
-    this.#lookSoon(snapshot);
+    const withConflicts = hasChanged ? this.#serve(snapshot) : undefined;
+    if (withConflicts !== undefined) await this.#deps.redirect(withConflicts);
+    this.#scheduleCheck(snapshot);
   }
 
   /** Undefined: data threads have it so. */
   #serve(snapshot: Snapshot): Snapshot | undefined {
-    const seen = this.#note(snapshot);
-    const key = keyOf(seen);
+    const withConflicts = this.#recordConflicts(snapshot);
+    const key = keyOf(withConflicts);
     if (key === this.#served) return undefined;
     this.#served = key;
-    this.#deps.setSnapshot(seen);
-    return seen;
+    this.#deps.setSnapshot(withConflicts);
+    return withConflicts;
   }
 
   /** True when something changed. */
-  async #look(snapshot: Snapshot): Promise<boolean> {
+  async #check(snapshot: Snapshot): Promise<boolean> {
     const { host, log } = this.#deps;
     if (this.#ports?.snapshot !== snapshot) this.#ports = portsOf(snapshot);
     const listening = host.listeningText(this.#ports);
     const text = `${listening} ${this.#ports.text} ${host.addresses()}`;
-    if (text === this.#text || this.#isAble === false) return false;
+    if (text === this.#text || this.#canExclude === false) return false;
     this.#text = text;
     // Nearly all apps listen on all addresses, which leaves no address for another program.
-    if (this.#isAble === undefined && !isAnyBound(listening)) return false;
-    if (this.#isAble === undefined) {
-      const taken = await host.listTaken();
-      this.#isAble = taken !== undefined;
-      this.#taken = new Set(taken);
+    if (this.#canExclude === undefined && !isAnyBound(listening)) return false;
+    if (this.#canExclude === undefined) {
+      const portConflicts = await host.listPortConflicts();
+      this.#canExclude = portConflicts !== undefined;
+      this.#portConflicts = new Set(portConflicts);
     }
     const listed = await host.list();
     const problem = listed.ok ? "" : listed.error;
@@ -191,16 +191,16 @@ export class TakenWatch {
     return true;
   }
 
-  #note(snapshot: Snapshot): Snapshot {
-    const seen = this.seen(snapshot);
-    const { taken = [] } = seen.host;
-    const news = taken.filter((place) => !this.#taken.has(place));
-    if (news.length > 0)
+  #recordConflicts(snapshot: Snapshot): Snapshot {
+    const withConflicts = this.withConflicts(snapshot);
+    const { portConflicts = [] } = withConflicts.host;
+    const added = portConflicts.filter((address) => !this.#portConflicts.has(address));
+    if (added.length > 0)
       this.#deps.log.info("another program has a declared port at an address of its own", {
-        left_alone: news,
+        left_alone: added,
       });
-    this.#taken = new Set(taken);
-    return seen;
+    this.#portConflicts = new Set(portConflicts);
+    return withConflicts;
   }
 }
 
@@ -218,6 +218,6 @@ function portsOf(snapshot: Snapshot) {
 /** All that withTaken() changes. */
 const keyOf = ({ host, workloads }: Snapshot): string =>
   JSON.stringify([
-    host.taken ?? [],
+    host.portConflicts ?? [],
     workloads.map(({ ports }) => ports.map(({ appAddress }) => appAddress)),
   ]);

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { Listening } from "../os/host/listening.ts";
 import type { ProcessSelector } from "../policy/local-workload.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { withTaken } from "./port-conflicts.ts";
+import { withPortConflicts } from "./port-conflicts.ts";
 
 const [SHOP, OTHER, ROOT] = [1001, 1002, 0];
 const HOST = ["10.0.0.10", "10.0.0.20", "fd00::10"];
@@ -24,13 +24,13 @@ function seen(
   { selector = { is: "user", user: "shop" } as ProcessSelector, before = "", app = "" } = {},
 ) {
   const snapshot = snapshotOf(selector, app || undefined, sockets[0]?.isUdp ? "udp" : "http");
-  const found = withTaken(snapshot, {
+  const found = withPortConflicts(snapshot, {
     owners: { uidOf: () => SHOP },
     ...{ sockets, addresses: ["127.0.0.1", "::1", ...HOST] },
     before: new Set(before === "" ? [] : [before]),
   });
-  const places = (found.host.taken ?? []).map((place) => place.split(" ")[0]);
-  return [found.workloads[0]?.ports[0]?.appAddress, ...places].join(" ");
+  const excluded = (found.host.portConflicts ?? []).map((conflict) => conflict.split(" ")[0]);
+  return [found.workloads[0]?.ports[0]?.appAddress, ...excluded].join(" ");
 }
 
 test("another user's program at an address of its own is left alone, whether the app runs or not", () => {

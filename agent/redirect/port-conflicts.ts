@@ -1,6 +1,6 @@
 // Two programs of a host may share a port number, each at its own address. Only one of them is the workload that declared the port: here it is found out
 // where the other ones are. An uncertain address counts as the workload's, and stays behind its policies.
-import { placeText } from "../base/net/listen-address.ts";
+import { formatListenAddress } from "../base/net/listen-address.ts";
 import type { Listening } from "../os/host/listening.ts";
 import { slicePath } from "../os/host/slice.ts";
 import type { InboundPort, LocalWorkload } from "../policy/local-workload.ts";
@@ -27,20 +27,20 @@ interface Declared {
 }
 
 /** The snapshot with what this host's sockets add to it. */
-export function withTaken(snapshot: Snapshot, host: HostSockets): Snapshot {
-  const taken = new Set<string>();
+export function withPortConflicts(snapshot: Snapshot, host: HostSockets): Snapshot {
+  const portConflicts = new Set<string>();
   const movedTo = new Map<AppPort, string>();
   for (const declared of declaredPorts(snapshot, host.owners)) {
-    const places = takenOf(declared, host);
+    const conflicts = conflictsOf(declared, host);
     for (const one of declared) {
-      const address = addressOf(one, places, snapshot.host.addresses, host.sockets);
+      const address = addressOf(one, conflicts, snapshot.host.addresses, host.sockets);
       if (address !== one.port.appAddress) movedTo.set(one.port, address);
       // The workload would be called there, so it is no other program's.
-      places.delete(placeOf(one.port, address));
+      conflicts.delete(listenAddressOf(one.port, address));
     }
-    for (const place of places) taken.add(place);
+    for (const listenAddress of conflicts) portConflicts.add(listenAddress);
   }
-  if (taken.size + movedTo.size === 0) return snapshot;
+  if (portConflicts.size + movedTo.size === 0) return snapshot;
   const workloads = snapshot.workloads.map((workload) => ({
     ...workload,
     ports: workload.ports.map((port) => ({
@@ -48,7 +48,11 @@ export function withTaken(snapshot: Snapshot, host: HostSockets): Snapshot {
       appAddress: movedTo.get(port) ?? port.appAddress,
     })),
   }));
-  return { ...snapshot, workloads, host: { ...snapshot.host, taken: [...taken].sort() } };
+  return {
+    ...snapshot,
+    workloads,
+    host: { ...snapshot.host, portConflicts: [...portConflicts].sort() },
+  };
 }
 
 /** The addresses of `host` at which a workload would have this port if it declared it. Those with a listening socket come first. */
@@ -57,12 +61,12 @@ export function addressesOfApp(
   port: AppPort,
   host: HostSockets,
 ): readonly string[] {
-  const taken = takenOf([{ port, selector, uid: uidIn(selector, host.owners) }], host);
+  const portConflicts = conflictsOf([{ port, selector, uid: uidIn(selector, host.owners) }], host);
   const here = host.sockets.filter((socket) => isAtPort(socket, port));
   const isBound = (address: string): boolean =>
-    here.some((socket) => socket.address === address || isAll(socket, address));
+    here.some((socket) => socket.address === address || coversByWildcard(socket, address));
   return [...new Set([port.appAddress, ...host.addresses])]
-    .filter((address) => !taken.has(placeOf(port, address)))
+    .filter((address) => !portConflicts.has(listenAddressOf(port, address)))
     .sort((a, b) => Number(isBound(b)) - Number(isBound(a)));
 }
 
@@ -73,8 +77,8 @@ const uidIn = (selector: Declared["selector"], owners: HostSockets["owners"]): D
       ? owners.uidOf(selector.user)
       : undefined;
 
-const placeOf = ({ appPort, protocol }: AppPort, address: string): string =>
-  placeText(address, appPort, protocol === "udp");
+const listenAddressOf = ({ appPort, protocol }: AppPort, address: string): string =>
+  formatListenAddress(address, appPort, protocol === "udp");
 
 /** By port number: several workloads may share one. */
 function declaredPorts(
@@ -85,33 +89,33 @@ function declaredPorts(
   for (const { selector, ports } of workloads) {
     const uid = uidIn(selector, owners);
     for (const port of ports) {
-      const key = placeOf(port, "");
+      const key = listenAddressOf(port, "");
       found.set(key, [...(found.get(key) ?? []), { port, selector, uid }]);
     }
   }
   return found.values();
 }
 
-function takenOf(
+function conflictsOf(
   declared: readonly Declared[],
   { sockets, addresses, before }: HostSockets,
 ): Set<string> {
   const [{ port } = declared[0] as Declared] = declared;
   const here = sockets.filter((socket) => isAtPort(socket, port));
   const own = declared.flatMap((one) => socketsOf(one, here, before));
-  const isTaken = (address: string): boolean => {
-    if (own.some((socket) => isAll(socket, address))) return false;
-    const wasTaken = before.has(placeOf(port, address));
+  const isConflict = (address: string): boolean => {
+    if (own.some((socket) => coversByWildcard(socket, address))) return false;
+    const wasConflict = before.has(listenAddressOf(port, address));
     const there = here.filter((socket) => socket.address === address);
-    if (there.length === 0) return wasTaken;
+    if (there.length === 0) return wasConflict;
     // While the workload is down, less is known of who is not it.
     return there.every(
       (socket) =>
-        (wasTaken && own.length === 0) || declared.every((one) => isAnother(socket, one, own)),
+        (wasConflict && own.length === 0) || declared.every((one) => isForeign(socket, one, own)),
     );
   };
   const candidates = [...new Set([...addresses, ...loopbackOf(here)])];
-  return new Set(candidates.filter(isTaken).map((address) => placeOf(port, address)));
+  return new Set(candidates.filter(isConflict).map((address) => listenAddressOf(port, address)));
 }
 
 /** All of 127.0.0.0/8 is local, and every user may listen on all of it: root's come first. */
@@ -126,7 +130,7 @@ const isAtPort = ({ isUdp, port }: Listening, { appPort, protocol }: AppPort): b
   port === appPort && isUdp === (protocol === "udp");
 
 /** Bound to all addresses, and so to this one. */
-const isAll = ({ address: bound }: Listening, address: string): boolean =>
+const coversByWildcard = ({ address: bound }: Listening, address: string): boolean =>
   bound === "*" || bound === (address.includes(":") ? "::" : "0.0.0.0");
 
 /** The workload's sockets: those of its user. A server may have been started by root: then those at the declared address. */
@@ -140,14 +144,16 @@ function socketsOf(
   );
   if (own.length > 0) return own;
   const { appAddress } = port;
-  const declared = before.has(placeOf(port, appAddress))
+  const declared = before.has(listenAddressOf(port, appAddress))
     ? []
     : here.filter(({ address }) => address === appAddress);
-  return declared.length > 0 ? declared : here.filter((socket) => isAll(socket, appAddress));
+  return declared.length > 0
+    ? declared
+    : here.filter((socket) => coversByWildcard(socket, appAddress));
 }
 
 /** Certainly none of the workload's. */
-function isAnother(
+function isForeign(
   socket: Listening,
   { port, selector, uid }: Declared,
   own: readonly Listening[],
@@ -180,7 +186,7 @@ const isWithin = ({ cgroup = "" }: Listening, slice: string): boolean =>
 /** Where the agent calls the app: as declared, unless the app is seen at another address of the host, or another program there. */
 function addressOf(
   { port, uid }: Declared,
-  taken: ReadonlySet<string>,
+  portConflicts: ReadonlySet<string>,
   addresses: readonly string[],
   sockets: readonly Listening[],
 ): string {
@@ -188,11 +194,11 @@ function addressOf(
   if (!addresses.includes(appAddress)) return appAddress; // loopback
   const own = sockets.filter((socket) => isAtPort(socket, port) && socket.uid === uid);
   const isThere = (address: string): boolean =>
-    own.some((socket) => socket.address === address || isAll(socket, address));
+    own.some((socket) => socket.address === address || coversByWildcard(socket, address));
   const inOrder = [appAddress, ...addresses];
   return (
     inOrder.find(isThere) ??
-    inOrder.find((address) => !taken.has(placeOf(port, address))) ??
+    inOrder.find((address) => !portConflicts.has(listenAddressOf(port, address))) ??
     appAddress
   );
 }

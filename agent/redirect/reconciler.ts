@@ -5,50 +5,50 @@ import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import type { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../os/process/exec.ts";
-import type { ToldCalls } from "../os/tcp/original-destinations.ts";
+import type { ReportedCalls } from "../os/tcp/original-destinations.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { chooseBackend } from "./backends/apply.ts";
 import { routeDevices } from "./backends/device-routes.ts";
-import { type KernelRules, RedirectWatch } from "./drift-detector.ts";
+import { DriftDetector, type KernelRules } from "./drift-detector.ts";
 import { applyGuarded, type Growth } from "./guard/apply.ts";
-import { cutBypasses } from "./guard/bypasses.ts";
-import type { Able } from "./guard/capabilities.ts";
-import { remindConntrack } from "./guard/conntrack-restore.ts";
+import { resetBypasses } from "./guard/bypasses.ts";
+import type { SupportedInput } from "./guard/capabilities.ts";
+import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { FIREWALLD } from "./guard/firewalld.ts";
-import { withinAbilities } from "./guard/guard.ts";
-import type { HolderPlace } from "./guard/owner-process.ts";
+import { restrictToSupported } from "./guard/guard.ts";
+import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
 import { isRemoved } from "./guard/removal.ts";
-import { changeAlone } from "./lock.ts";
+import { withRedirectLock } from "./lock.ts";
 import { OldConnections } from "./old-connections.ts";
 import type { RedirectInput } from "./plan/input.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 import { PlannedRedirect } from "./planned-redirect.ts";
 import {
+  guardOwnerConfigOf,
   type HostOwners,
-  holderPlaceOf,
   ownersText,
   type RedirectSettings,
   redirectInputOf,
   usersOf,
 } from "./redirect-input.ts";
-import { isWithheld, noteOptions, optionsInForce } from "./undo-records.ts";
+import { isWithheld, optionsInForce, saveOptions } from "./undo-records.ts";
 
 /** How often it is looked whether a user or a slice came, went or was made anew. */
-const LOOK_EVERY_MS = 1_000;
+const POLL_EVERY_MS = 1_000;
 /** The same while a workload's cgroup is missing: a task that starts there calls without its identity until then. */
-const LOOK_FOR_TASK_MS = 100;
+const TASK_POLL_MS = 100;
 /** How many such looks follow a change. A cgroup that no rule can match stays missing. */
-const LOOKS_FOR_TASK_MAX = 600;
+const TASK_POLLS_MAX = 600;
 /** The same where none is named: the kernel tells of bridges (agent/os/host/host-changes.ts), if it can. */
-const LOOK_SELDOM_MS = 10_000;
+const SLOW_POLL_MS = 10_000;
 
-export interface RedirectKeeperDeps {
+export interface RedirectReconcilerDeps {
   readonly kernel: KernelRules;
-  readonly conntrack: Pick<ConntrackSocket, "remind" | "knows" | "forgetUnanswered">;
+  readonly conntrack: Pick<ConntrackSocket, "restore" | "has" | "deleteUnreplied">;
   /** Connections of local programs that came to this agent by the redirect. */
-  redirectedCalls(): Promise<ToldCalls>;
+  redirectedCalls(): Promise<ReportedCalls>;
   hostAddresses(): readonly string[];
   readonly runner: Runner;
   readonly owners: HostOwners;
@@ -58,20 +58,20 @@ export interface RedirectKeeperDeps {
   onRepaired?(): void;
 }
 
-export class RedirectKeeper {
+export class RedirectReconciler {
   #settings: RedirectSettings;
-  readonly #deps: RedirectKeeperDeps;
+  readonly #deps: RedirectReconcilerDeps;
   readonly #runner: Runner;
-  #look: Timer | undefined;
+  #pollTimer: Timer | undefined;
   /** What the owners of the last attempt were, as text. */
   #owners = "";
   /** Quick looks that are left. */
-  #looksForTask = 0;
+  #taskPollsLeft = 0;
   #backend: RedirectPlan["backend"] | undefined;
   #applied: PlannedRedirect | undefined;
   /** One change at a time: the kernel's tools would wait for each other's locks anyway. */
   #queue: Promise<unknown> = Promise.resolve();
-  readonly #watch: RedirectWatch;
+  readonly #driftDetector: DriftDetector;
   readonly #old: OldConnections;
   readonly #open: OpenPorts;
   #snapshot: Snapshot | undefined;
@@ -79,8 +79,8 @@ export class RedirectKeeper {
   #newest: Snapshot | undefined;
   /** When devices were looked at last. */
   #addresses = "";
-  #isResting = false;
-  #isReminding = false;
+  #isStopped = false;
+  #isRestoringConntrack = false;
   /** The last version that it began to apply. */
   #version = "";
   /** See Guarded. */
@@ -90,7 +90,7 @@ export class RedirectKeeper {
   /** The last change concerned only endpoints. */
   #growth: Growth | undefined;
   /** The last probes of the kernel, and the input that they hold for. */
-  #probed: { readonly key: string; readonly able: Able } | undefined;
+  #probed: { readonly key: string; readonly able: SupportedInput } | undefined;
   problem: string | undefined;
   /** The last change failed. Otherwise `problem` names only a limit of this host, such as an old kernel. */
   hasFailed = false;
@@ -98,41 +98,41 @@ export class RedirectKeeper {
   missing: readonly string[] = [];
   conflicts: readonly string[] = [];
 
-  constructor(settings: RedirectSettings, deps: RedirectKeeperDeps) {
+  constructor(settings: RedirectSettings, deps: RedirectReconcilerDeps) {
     this.#settings = settings;
     this.#deps = deps;
     this.#runner = deps.runner;
     this.#open = new OpenPorts(deps.runner);
-    this.#watch = new RedirectWatch({
+    this.#driftDetector = new DriftDetector({
       ...deps,
       listRefused: (seconds) => listRefused(seconds, deps.runner),
       remove: () => this.#open.close(),
-      isRemoved: () => isRemoved(this.#place),
+      isRemoved: () => isRemoved(this.#guardOwner),
       repair: () => this.#repair(),
-      remind: () => this.#remind(),
+      restoreConntrack: () => this.#restoreConntrack(),
     });
     this.#old = new OldConnections({
       log: deps.log,
-      cut: (guarded) => cutBypasses(guarded, settings.agentUid, deps.runner),
+      cut: (guarded) => resetBypasses(guarded, settings.agentUid, deps.runner),
     });
   }
 
-  get #place(): HolderPlace {
-    return holderPlaceOf(this.#settings);
+  get #guardOwner(): GuardOwnerConfig {
+    return guardOwnerConfigOf(this.#settings);
   }
   get backend(): string {
     return this.#backend ?? this.#settings.backend;
   }
   /** False while another program's change is being repaired. */
   get isIntact(): boolean {
-    return this.#watch.isIntact;
+    return this.#driftDetector.isIntact;
   }
   get isApplied(): boolean {
     return this.#applied !== undefined;
   }
   /** By `meshctl redirect remove`: neither redirect nor guard is there until the next version. */
   get isRemoved(): boolean {
-    return isRemoved(this.#place);
+    return isRemoved(this.#guardOwner);
   }
   /** By an undone `meshctl redirect apply`: no version installs rules either. */
   get isWithheld(): boolean {
@@ -147,17 +147,17 @@ export class RedirectKeeper {
   }
   /** Connections that the guard refused since its rules were made. */
   get refused(): number {
-    return this.#watch.refused;
+    return this.#driftDetector.refused;
   }
   get plan(): RedirectPlan | undefined {
     return this.#applied?.whole();
   }
 
   /** Resolves when the kernel is as this snapshot wants it; an error leaves what was. */
-  follow(snapshot: Snapshot): Promise<Result<void, string>> {
-    this.#isResting = false;
+  apply(snapshot: Snapshot): Promise<Result<void, string>> {
+    this.#isStopped = false;
     this.#newest = snapshot;
-    const done = this.#queue.then(() => this.#follow(snapshot));
+    const done = this.#queue.then(() => this.#reconcile(snapshot));
     this.#queue = done;
     return done;
   }
@@ -168,76 +168,76 @@ export class RedirectKeeper {
     hasSets: boolean,
   ): Promise<Result<void, string>> {
     this.#settings = { ...this.#settings, resolvers };
-    if (hasSets || this.#snapshot === undefined || this.#isResting) return ok(undefined);
-    return await this.follow(this.#newest ?? this.#snapshot);
+    if (hasSets || this.#snapshot === undefined || this.#isStopped) return ok(undefined);
+    return await this.apply(this.#newest ?? this.#snapshot);
   }
 
   /** Another program may have changed the host: looks now instead of in a second. */
   hostChanged(): void {
-    this.#watch.lookNow();
-    this.#followDevices();
-    if (this.#look !== undefined && this.#snapshot !== undefined)
-      this.#lookAtOwners(this.#snapshot);
+    this.#driftDetector.checkNow();
+    this.#updateDeviceRoutes();
+    if (this.#pollTimer !== undefined && this.#snapshot !== undefined)
+      this.#pollOwners(this.#snapshot);
   }
 
   /** Applying all rules does it too. */
-  #followDevices(): void {
+  #updateDeviceRoutes(): void {
     const addresses = this.#deps.hostAddresses().join();
     if (addresses === this.#addresses || this.#applied === undefined || this.isRemoved) return;
     this.#addresses = addresses;
     const { families } = this.#applied.rules;
     this.#queue = this.#queue.then(() =>
-      changeAlone(this.#place, async () => {
+      withRedirectLock(this.#guardOwner, async () => {
         if (!this.isRemoved) await routeDevices(families, this.#runner);
       }),
     );
   }
 
-  async #follow(snapshot: Snapshot, isRepair = false): Promise<Result<void, string>> {
+  async #reconcile(snapshot: Snapshot, isRepair = false): Promise<Result<void, string>> {
     this.#cancel();
     this.#snapshot = snapshot;
     const result = await this.#apply(snapshot, isRepair ? undefined : this.#applied);
     this.hasFailed = !result.ok;
     this.problem = result.ok ? result.value : result.error;
     if (result.ok && !this.isRemoved && !this.isWithheld)
-      await this.#old.follow(snapshot, isRepair);
-    if (!this.#isResting) this.#goOn(snapshot, result.ok);
+      await this.#old.update(snapshot, isRepair);
+    if (!this.#isStopped) this.#resumeChecks(snapshot, result.ok);
     return result.ok ? ok(undefined) : result;
   }
 
-  #goOn(snapshot: Snapshot, isApplied: boolean): void {
+  #resumeChecks(snapshot: Snapshot, isApplied: boolean): void {
     const rules = isApplied ? this.#applied?.rules : undefined;
-    if (rules === undefined) this.#watch.beginAgain();
+    if (rules === undefined) this.#driftDetector.scheduleRepair();
     else if (this.#growth === undefined)
-      this.#watch.begin(rules, this.#open.table, this.#hasChanged);
-    else this.#watch.goOn(rules, this.#open.table, this.#growth);
-    this.#lookSoon(snapshot);
+      this.#driftDetector.start(rules, this.#open.table, this.#hasChanged);
+    else this.#driftDetector.onEndpointsChanged(rules, this.#open.table, this.#growth);
+    this.#schedulePoll(snapshot);
   }
 
   /** Rules stay as they are; nobody looks any more. */
   stop(): void {
-    this.#isResting = true;
+    this.#isStopped = true;
     this.#cancel();
   }
 
   /** After stop(). */
   resume(): void {
-    this.#isResting = false;
+    this.#isStopped = false;
     void this.#repair();
   }
 
   #cancel(): void {
-    this.#look?.cancel();
-    this.#look = undefined;
-    this.#watch.stop();
+    this.#pollTimer?.cancel();
+    this.#pollTimer = undefined;
+    this.#driftDetector.stop();
   }
 
   /** Compares all of it with the kernel, not only what is new in a version. */
   async #repair(): Promise<void> {
     const done = this.#queue.then(async () => {
-      if (this.#snapshot === undefined || this.#isResting) return;
+      if (this.#snapshot === undefined || this.#isStopped) return;
       const hadProblem = this.problem;
-      const repaired = await this.#follow(this.#snapshot, true);
+      const repaired = await this.#reconcile(this.#snapshot, true);
       if (!repaired.ok && repaired.error !== hadProblem)
         this.#deps.log.error("failed to restore the redirect rules; trying again every 5 s", {
           reason: repaired.error,
@@ -248,24 +248,29 @@ export class RedirectKeeper {
     await done;
   }
 
-  async #remind(): Promise<void> {
-    if (this.#applied === undefined || this.#isReminding) return;
-    this.#isReminding = true;
+  async #restoreConntrack(): Promise<void> {
+    if (this.#applied === undefined || this.#isRestoringConntrack) return;
+    this.#isRestoringConntrack = true;
     const { conntrack, hostAddresses, log } = this.#deps;
     const known = {
       own: ["127.0.0.1", "::1", ...hostAddresses()],
-      told: () => this.#deps.redirectedCalls(),
+      redirected: () => this.#deps.redirectedCalls(),
     };
-    const done = await remindConntrack(conntrack, this.#applied.whole(), known, this.#runner);
-    this.#isReminding = false;
+    const done = await restoreConntrackEntries(
+      conntrack,
+      this.#applied.whole(),
+      known,
+      this.#runner,
+    );
+    this.#isRestoringConntrack = false;
     if (!done.ok) {
       log.error("conntrack forgot connections, which hang now", { reason: done.error });
       return;
     }
-    const { told, cut } = done.value;
-    if (told > 0)
+    const { redirected, cut } = done.value;
+    if (redirected > 0)
       log.warn("conntrack forgot connections (conntrack -F?); they go on by the redirect", {
-        connections: told,
+        connections: redirected,
       });
     if (cut > 0)
       log.warn(
@@ -276,31 +281,31 @@ export class RedirectKeeper {
       );
   }
 
-  #lookSoon(snapshot: Snapshot): void {
+  #schedulePoll(snapshot: Snapshot): void {
     // Uids and gids as numbers are never missing, nor do they change.
     const isNamed = snapshot.workloads.some(({ selector: { is } }) =>
       ["user", "slice", "cgroups", "container"].includes(is),
     );
-    const isAwaited = this.#looksForTask-- > 0;
-    const afterMs = isAwaited ? LOOK_FOR_TASK_MS : isNamed ? LOOK_EVERY_MS : LOOK_SELDOM_MS;
-    this.#look = this.#deps.timers.after(afterMs, () => this.#lookAtOwners(snapshot));
+    const isAwaited = this.#taskPollsLeft-- > 0;
+    const afterMs = isAwaited ? TASK_POLL_MS : isNamed ? POLL_EVERY_MS : SLOW_POLL_MS;
+    this.#pollTimer = this.#deps.timers.after(afterMs, () => this.#pollOwners(snapshot));
   }
 
-  #lookAtOwners(snapshot: Snapshot): void {
-    this.#look?.cancel();
-    if (this.#hostText(snapshot) === this.#owners) this.#lookSoon(snapshot);
-    else void this.#followChange(snapshot);
+  #pollOwners(snapshot: Snapshot): void {
+    this.#pollTimer?.cancel();
+    if (this.#hostFingerprint(snapshot) === this.#owners) this.#schedulePoll(snapshot);
+    else void this.#applyHostChange(snapshot);
   }
 
   /** Changes when what the plan asks of this host does. */
-  #hostText(snapshot: Snapshot): string {
+  #hostFingerprint(snapshot: Snapshot): string {
     const hasFirewalld = this.#deps.kernel.chainState(FIREWALLD) !== undefined;
     return `${hasFirewalld} ${ownersText(snapshot, this.#deps.owners)}`;
   }
 
-  async #followChange(snapshot: Snapshot): Promise<void> {
+  async #applyHostChange(snapshot: Snapshot): Promise<void> {
     const { log } = this.#deps;
-    const done = await this.follow(this.#newest ?? snapshot);
+    const done = await this.apply(this.#newest ?? snapshot);
     if (!done.ok) log.error("the redirect is not as it should be", { reason: done.error });
     else
       log.info("a workload's user, slice or cgroup, a container bridge or firewalld came or went", {
@@ -315,17 +320,16 @@ export class RedirectKeeper {
   ): Promise<Result<string | undefined, string>> {
     const backend = await this.chooseBackend();
     if (!backend.ok) return backend;
-    await this.#deps.owners.learn?.(usersOf(snapshot));
-    this.#owners = this.#hostText(snapshot);
+    await this.#deps.owners.prefetchUsers?.(usersOf(snapshot));
+    this.#owners = this.#hostFingerprint(snapshot);
     const { settings } = this;
     const resolved = redirectInputOf(snapshot, settings, backend.value, this.#deps.owners);
     const isTaskMissing = snapshot.workloads.some(
       ({ selector }, i) =>
         selector.is === "cgroups" && resolved.input.workloads[i]?.owner === undefined,
     );
-    if (!isTaskMissing) this.#looksForTask = 0;
-    else if (resolved.missing.join() !== this.missing.join())
-      this.#looksForTask = LOOKS_FOR_TASK_MAX;
+    if (!isTaskMissing) this.#taskPollsLeft = 0;
+    else if (resolved.missing.join() !== this.missing.join()) this.#taskPollsLeft = TASK_POLLS_MAX;
     this.missing = resolved.missing;
     if (resolved.conflicts.join() !== this.conflicts.join() && resolved.conflicts.length > 0)
       this.#deps.log.error("a Workload cannot be as it says", { conflicts: resolved.conflicts });
@@ -334,22 +338,22 @@ export class RedirectKeeper {
     const able = await this.#withinAbilities(resolved.input);
     const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
     if (!plan.ok) return plan;
-    const done = await changeAlone(this.#place, () =>
+    const done = await withRedirectLock(this.#guardOwner, () =>
       this.#change(plan.value, before, `${snapshot.epoch}.${snapshot.version}`),
     );
     if (!done.ok) return done;
     if (this.#applied === plan.value)
-      noteOptions({ stateDir: this.#stateDir, uid: settings.agentUid }, settings);
+      saveOptions({ stateDir: this.#stateDir, uid: settings.agentUid }, settings);
     const weaknesses = [able.weakness, this.#weakness].filter((one) => one !== undefined);
     return ok(weaknesses.length === 0 ? undefined : weaknesses.join("; "));
   }
 
   /** The probes start two programs, so a version that changes only endpoints reuses them. */
-  async #withinAbilities({ endpoints, ...rest }: RedirectInput): Promise<Able> {
+  async #withinAbilities({ endpoints, ...rest }: RedirectInput): Promise<SupportedInput> {
     const key = `${this.#owners} ${JSON.stringify(rest)}`;
     const known = this.#probed?.key === key ? this.#probed.able : undefined;
     if (known !== undefined) return { input: { ...known.input, endpoints } };
-    const able = await withinAbilities({ ...rest, endpoints }, this.#runner);
+    const able = await restrictToSupported({ ...rest, endpoints }, this.#runner);
     // A probe may have failed by chance, so limits are not cached.
     const isFull = able.weakness === undefined && able.input.guardsByIptables === undefined;
     this.#probed = isFull ? { key, able } : undefined;
@@ -364,7 +368,7 @@ export class RedirectKeeper {
     const { isRemoved } = this;
     this.#hasChanged = false;
     this.#growth = undefined;
-    if (this.#isResting) return ok(undefined); // a successor changes the rules now
+    if (this.#isStopped) return ok(undefined); // a successor changes the rules now
     if (this.isWithheld) return ok(undefined);
     // The operator removed this version's redirect: neither a repair nor a change of the host brings it back.
     if (isRemoved && version === this.#version) return ok(undefined);
@@ -375,13 +379,13 @@ export class RedirectKeeper {
     // A port that goes from one table to the other is in both meanwhile.
     const { openPorts } = plan.guard;
     const isWider = this.#applied?.rules.guard.openPorts.every((port) => openPorts.includes(port));
-    const first = isWider === false ? ok(false) : await this.#open.follow(plan);
+    const first = isWider === false ? ok(false) : await this.#open.apply(plan);
     const isRepair = planned.isSameAs(this.#applied);
     const { conntrack } = this.#deps;
     const how = { isRepair, conntrack };
-    const done = await applyGuarded(plan, known, this.#place, this.#runner, how);
+    const done = await applyGuarded(plan, known, this.#guardOwner, this.#runner, how);
     if (!done.ok) return done;
-    const opened = first.ok ? await this.#open.follow(plan) : first;
+    const opened = first.ok ? await this.#open.apply(plan) : first;
     if (!opened.ok) return opened;
     this.#applied = planned;
     this.#growth = done.value.growth;

@@ -3,7 +3,7 @@
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
 import { isCgroupPath } from "../base/net/cgroup-path.ts";
 import { isLoopback } from "../base/net/ip-text.ts";
-import { readPlace } from "../base/net/listen-address.ts";
+import { parseListenAddress } from "../base/net/listen-address.ts";
 import type { Owner } from "../os/host/cgroup.ts";
 import type { ContainerBridge } from "../os/host/container-bridges.ts";
 import type { SliceState } from "../os/host/slice.ts";
@@ -11,7 +11,7 @@ import { addressesOf } from "../policy/clusters.ts";
 import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
 import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { HolderPlace } from "./guard/owner-process.ts";
+import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import {
   type AddressPort,
   checkOwner,
@@ -48,7 +48,7 @@ export interface RedirectSettings {
 const OUTBOUND_PORTS = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
 /** Its process also keeps the agent's ports from other users: one of them taken, and the agent could not go on. */
-export function holderPlaceOf(settings: RedirectSettings): HolderPlace {
+export function guardOwnerConfigOf(settings: RedirectSettings): GuardOwnerConfig {
   const { guardPipe, agentUid, hostListenerPort, meshPort, dnsPort } = settings;
   const { inboundPort, containerPort } = settings;
   const outbound = Array.from({ length: OUTBOUND_PORTS }, (_, at) => OUTBOUND_PORT_FIRST + at);
@@ -75,7 +75,7 @@ export interface HostOwners {
   /** True: that workload (`NAMESPACE/NAME`) calls from a container bridge, so it needs no rule of its own. */
   isBridged?(workload: string): boolean;
   /** Resolves when these users were looked up, or soon after. Absent: uidOf() knows all. */
-  learn?(users: readonly string[]): Promise<void>;
+  prefetchUsers?(users: readonly string[]): Promise<void>;
   /** Behind which there are containers and no other machines. */
   bridges(): readonly ContainerBridge[];
 }
@@ -139,8 +139,8 @@ export function redirectInputOf(
       vip4: VIP4_RANGE,
       vip6: VIP6_RANGE,
       endpoints: endpointPairsOf(snapshot, workloads),
-      taken: (snapshot.host.taken ?? []).map((place) => {
-        const { address, port, isUdp } = readPlace(place);
+      portConflicts: (snapshot.host.portConflicts ?? []).map((listenAddress) => {
+        const { address, port, isUdp } = parseListenAddress(listenAddress);
         return pairOf(address, port, isUdp);
       }),
     },
@@ -197,11 +197,11 @@ const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST] as const;
 /** Why the processes of this owner cannot be the workload. */
 function refuseOwner(
   owner: Owner,
-  taken: ReadonlyMap<string, string>,
+  claimedOwners: ReadonlyMap<string, string>,
   agentUid: number,
 ): string | undefined {
   const text = ownerText(owner);
-  const rival = taken.get(text);
+  const rival = claimedOwners.get(text);
   return rival === undefined
     ? checkOwner(owner, agentUid)
     : `${text} is ${rival} already: the kernel could not tell them apart, give each its own user`;

@@ -17,15 +17,15 @@ export class ResolvedCache {
   }
 
   /** Call when the names of this snapshot are answered. */
-  follow({ services, parts }: Pick<Snapshot, "services" | "parts">): void {
+  update({ services, parts }: Pick<Snapshot, "services" | "parts">): void {
     const names = `${services.flatMap((service) => service.names)}${parts?.names ?? ""}`;
     if (names === this.#names) return;
     this.#names = names;
-    this.empty();
+    this.flush();
   }
 
   /** Call when names were not answered for a while. It fails where resolved does not run, which has no cache then. */
-  empty(): void {
+  flush(): void {
     if (this.#isHere()) void this.#runner.run(["resolvectl", "flush-caches"]);
   }
 }

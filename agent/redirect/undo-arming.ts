@@ -9,7 +9,7 @@ import {
   leftMs,
   readRecords,
   reread,
-  type StatePlace,
+  type StateDirOwner,
   type UndoKind,
   type UndoOrder,
   type UndoRecord,
@@ -21,9 +21,9 @@ const UNDO_UNIT = "ironmesh-undo.path";
 /** The unit watches this directory only. */
 const UNIT_STATE_DIR = "/var/lib/ironmesh/agent";
 const STARTS_WITHIN_MS = 20_000;
-const LOOK_AGAIN_MS = 20;
+const POLL_MS = 20;
 
-export interface Arming extends StatePlace {
+export interface Arming extends StateDirOwner {
   readonly kind: UndoKind;
   readonly order: UndoOrder;
   /** Counted from this call. */
@@ -45,21 +45,21 @@ export async function arm(arming: Arming, runner: Runner): Promise<Result<UndoRe
     return err(`cannot write the dead-man's switch to ${stateDir}: ${String(error)}`);
   }
   if (!isByUnit) runner.detach(watchdogCommand(arming), []);
-  const taken = await untilTaken(stateDir, record);
-  if (taken?.state === "armed") {
+  const claimed = await untilClaimed(stateDir, record);
+  if (claimed?.state === "armed") {
     for (const old of earlier) if (old.kind === kind) deleteRecord(old);
-    return ok(taken);
+    return ok(claimed);
   }
-  deleteRecord(taken ?? record);
+  deleteRecord(claimed ?? record);
   const next = isByUnit ? `; run \`systemctl start ${UNDO_UNIT}\`, or install that unit` : "";
   return err(`the watchdog of the dead-man's switch did not start in time${next}`);
 }
 
-async function untilTaken(stateDir: string, record: UndoRecord): Promise<UndoRecord | undefined> {
-  for (let waitedMs = 0; ; waitedMs += LOOK_AGAIN_MS) {
+async function untilClaimed(stateDir: string, record: UndoRecord): Promise<UndoRecord | undefined> {
+  for (let waitedMs = 0; ; waitedMs += POLL_MS) {
     const now = reread(stateDir, record);
     if (now?.state !== "asked" || waitedMs >= STARTS_WITHIN_MS) return now;
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }
 
@@ -75,7 +75,7 @@ async function hasUnit(stateDir: string, runner: Runner): Promise<boolean> {
 }
 
 /** The watchdog reads files of the agent's user, so it runs with that user's rights. */
-function watchdogCommand({ stateDir, uid }: StatePlace): readonly string[] {
+function watchdogCommand({ stateDir, uid }: StateDirOwner): readonly string[] {
   const caps = "-all,+net_admin,+net_raw";
   const asAgent = [
     ...["setpriv", `--reuid=${uid}`, `--regid=${uid}`, "--clear-groups"],

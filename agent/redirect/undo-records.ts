@@ -57,7 +57,7 @@ export interface UndoRecord extends UndoOrder {
   readonly dueMs: number;
 }
 
-export interface StatePlace {
+export interface StateDirOwner {
   readonly stateDir: string;
   /** The agent's user, who must be able to read the files. */
   readonly uid: number;
@@ -65,7 +65,7 @@ export interface StatePlace {
 
 const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(asked|armed|kept|undoing|undone)$/;
 const FILE_BYTES_MAX = 65_536;
-const TRIALS_MAX = 16;
+const ATTEMPTS_MAX = 16;
 const OPTIONS_FILE = "redirect-options";
 
 const bootId = (): string => readFileSync("/proc/sys/kernel/random/boot_id", "utf8").trim();
@@ -121,7 +121,7 @@ export const reread = (stateDir: string, { path }: UndoRecord): UndoRecord | und
 
 /** The file is on disk when this returns. Throws if it cannot be written. */
 export function writeRecord(
-  place: StatePlace,
+  state: StateDirOwner,
   kind: UndoKind,
   order: UndoOrder,
   { withinMs, isByUnit }: { readonly withinMs: number; readonly isByUnit: boolean },
@@ -129,13 +129,13 @@ export function writeRecord(
   const sinceMs = uptimeMs();
   const times = { bootId: isByUnit ? undefined : bootId(), sinceMs, dueMs: sinceMs + withinMs };
   const content = { ...order, ...times };
-  const path = `${place.stateDir}/undo-${kind}-${crypto.randomUUID().slice(0, 8)}`;
-  writeJson(place, `${path}.asked`, content);
+  const path = `${state.stateDir}/undo-${kind}-${crypto.randomUUID().slice(0, 8)}`;
+  writeJson(state, `${path}.asked`, content);
   return { ...content, path, kind, state: "asked" };
 }
 
 /** Returns the record in its new state. Undefined: another process changed the state first. */
-export function move(record: UndoRecord, state: UndoState): UndoRecord | undefined {
+export function transition(record: UndoRecord, state: UndoState): UndoRecord | undefined {
   try {
     renameSync(`${record.path}.${record.state}`, `${record.path}.${state}`);
   } catch (error) {
@@ -167,7 +167,7 @@ export function isWithheld(stateDir: string): boolean {
 /** The options of the trials that were undone in a row, oldest first. */
 export function undoneOptions(stateDir: string): readonly RuleOptions[] {
   const { tried, triedBefore = [] } = undoneApply(stateDir) ?? {};
-  return [...triedBefore, ...(tried === undefined ? [] : [tried])].slice(-TRIALS_MAX);
+  return [...triedBefore, ...(tried === undefined ? [] : [tried])].slice(-ATTEMPTS_MAX);
 }
 
 /** `wanted`, unless an apply of these options was undone: then the options that held before it. */
@@ -185,21 +185,21 @@ export const ruleOptionsOf = ({ backend, mode, exclusions, resolvers }: RuleOpti
   ({ backend, mode, exclusions, resolvers }) satisfies RuleOptions;
 
 /** Stores the options of the rules in the kernel, so that a later undo can return to them. */
-export function noteOptions(place: StatePlace, options: RuleOptions): void {
+export function saveOptions(state: StateDirOwner, options: RuleOptions): void {
   const wanted = ruleOptionsOf(options);
-  if (JSON.stringify(wanted) === JSON.stringify(notedOptions(place.stateDir))) return;
+  if (JSON.stringify(wanted) === JSON.stringify(savedOptions(state.stateDir))) return;
   try {
-    writeJson(place, `${place.stateDir}/${OPTIONS_FILE}`, wanted);
+    writeJson(state, `${state.stateDir}/${OPTIONS_FILE}`, wanted);
   } catch {
     // The disk is full or read-only. An undo then removes the rules, and `redirect apply` announces that beforehand.
   }
 }
 
-export const notedOptions = (stateDir: string): RuleOptions | undefined =>
+export const savedOptions = (stateDir: string): RuleOptions | undefined =>
   readJson(`${stateDir}/${OPTIONS_FILE}`) as RuleOptions | undefined;
 
 /** Root calls this in a directory of the agent's user, so it follows no link. */
-function writeJson({ stateDir, uid }: StatePlace, path: string, value: unknown): void {
+function writeJson({ stateDir, uid }: StateDirOwner, path: string, value: unknown): void {
   const draft = `${path}.draft`;
   rmSync(draft, { force: true });
   const fd = openSync(draft, "wx", 0o600);

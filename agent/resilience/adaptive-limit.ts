@@ -8,7 +8,7 @@ import type { Slots } from "../base/slots.ts";
 /** Of the workload's block (fair-shares.ts has 0 and 1). */
 const LIMIT = 2;
 /** Milliseconds of an answer at rest, in parts; 0: being measured. */
-const AT_REST = 3;
+const BASELINE = 3;
 /** When that was measured, or began to be: milliseconds, 32 bits. */
 const SINCE = 4;
 
@@ -18,11 +18,11 @@ const FIRST_LIMIT = 20;
 const LIMIT_MIN = 3;
 const LIMIT_MAX = 10_000;
 /** A window ends after as many answers and as much time. */
-const ANSWERS = 25;
+const WINDOW_RESPONSES = 25;
 const WINDOW_MS = 100;
-const REST_EVERY_MS = 60_000;
+const BASELINE_EVERY_MS = 60_000;
 /** Agents do not measure at the same moment of each minute. */
-const REST_VARIES_MS = 10_000;
+const BASELINE_JITTER_MS = 10_000;
 /** An answer may take that much longer than at rest before the limit falls. */
 const TOLERANCE = 1.5;
 /** More than halving it at once would follow a single pause of the app. */
@@ -32,72 +32,72 @@ export class AdaptiveLimit {
   readonly #slots: Slots;
   readonly #slot: number;
   readonly #clock: Pick<Clock, "nowMs">;
-  readonly #restEveryMs: number;
+  readonly #baselineEveryMs: number;
   readonly #times: number[] = [];
   #sinceMs: number;
-  #mostUnderWay = 0;
+  #peakActive = 0;
 
   /** `vary`: 0 to 1. */
-  constructor(slots: Slots, slot: number, clock: Pick<Clock, "nowMs">, vary: number) {
+  constructor(slots: Slots, slot: number, clock: Pick<Clock, "nowMs">, jitter: number) {
     this.#slots = slots;
     this.#slot = slot;
     this.#clock = clock;
     this.#sinceMs = clock.nowMs();
-    this.#restEveryMs = REST_EVERY_MS + vary * REST_VARIES_MS;
+    this.#baselineEveryMs = BASELINE_EVERY_MS + jitter * BASELINE_JITTER_MS;
   }
 
   get current(): number {
-    const isMeasured = this.#slots.read(this.#slot + AT_REST) !== 0;
+    const isMeasured = this.#slots.read(this.#slot + BASELINE) !== 0;
     return isMeasured ? this.#slots.read(this.#slot + LIMIT) || FIRST_LIMIT : LIMIT_MIN;
   }
 
   /** An answer began after `ms`; so many requests were under way. */
-  measured(ms: number, underWay: number): void {
+  record(ms: number, active: number): void {
     const nowMs = this.#clock.nowMs();
-    const isResting = this.#slots.read(this.#slot + AT_REST) === 0;
-    if (isResting && this.#msSince(nowMs - ms) < 0) return; // it waited behind others in the app
+    const isMeasuringBaseline = this.#slots.read(this.#slot + BASELINE) === 0;
+    if (isMeasuringBaseline && this.#msSince(nowMs - ms) < 0) return; // it waited behind others in the app
     this.#times.push(ms);
-    this.#mostUnderWay = Math.max(this.#mostUnderWay, underWay);
-    if (this.#times.length < ANSWERS) return;
-    if (isResting) this.#rested(nowMs);
+    this.#peakActive = Math.max(this.#peakActive, active);
+    if (this.#times.length < WINDOW_RESPONSES) return;
+    if (isMeasuringBaseline) this.#setBaseline(nowMs);
     else if (nowMs - this.#sinceMs >= WINDOW_MS) this.#endWindow(nowMs);
     else return;
-    this.#begin(nowMs);
+    this.#startWindow(nowMs);
   }
 
-  #begin(nowMs: number): void {
+  #startWindow(nowMs: number): void {
     this.#times.length = 0;
     this.#sinceMs = nowMs;
-    this.#mostUnderWay = 0;
+    this.#peakActive = 0;
   }
 
   #msSince(ms: number): number {
     return (Math.floor(ms) - this.#slots.read(this.#slot + SINCE)) | 0;
   }
 
-  #rested(nowMs: number): void {
-    const restMs = Math.round(medianOf(this.#times) * PARTS);
+  #setBaseline(nowMs: number): void {
+    const baselineMs = Math.round(medianOf(this.#times) * PARTS);
     this.#slots.write(this.#slot + SINCE, Math.floor(nowMs) | 0);
-    this.#slots.write(this.#slot + AT_REST, Math.max(1, restMs));
+    this.#slots.write(this.#slot + BASELINE, Math.max(1, baselineMs));
   }
 
   #endWindow(nowMs: number): void {
     // An app that has little to do needs no quiet to be measured.
-    if (this.#mostUnderWay <= LIMIT_MIN) {
-      this.#rested(nowMs);
+    if (this.#peakActive <= LIMIT_MIN) {
+      this.#setBaseline(nowMs);
       return;
     }
     const [slots, slot] = [this.#slots, this.#slot];
-    if (this.#msSince(nowMs) > this.#restEveryMs) {
+    if (this.#msSince(nowMs) > this.#baselineEveryMs) {
       slots.write(slot + SINCE, Math.floor(nowMs) | 0);
-      slots.write(slot + AT_REST, 0);
+      slots.write(slot + BASELINE, 0);
       return;
     }
-    const restMs = slots.read(slot + AT_REST) / PARTS;
+    const baselineMs = slots.read(slot + BASELINE) / PARTS;
     const limit = this.current;
-    const gradient = (TOLERANCE * restMs) / medianOf(this.#times);
+    const gradient = (TOLERANCE * baselineMs) / medianOf(this.#times);
     // Nobody knows what more would do where so many never came.
-    const mayRise = this.#mostUnderWay * 2 >= limit;
+    const mayRise = this.#peakActive * 2 >= limit;
     const next =
       limit * Math.max(GRADIENT_MIN, Math.min(1, gradient)) + (mayRise ? Math.sqrt(limit) : 0);
     slots.write(slot + LIMIT, Math.round(Math.max(LIMIT_MIN, Math.min(LIMIT_MAX, next))));

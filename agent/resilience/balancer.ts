@@ -4,7 +4,7 @@
 // than to believe that wrongly (Envoy's panic mode, with a threshold just above 0).
 import { unreachable } from "../base/assert.ts";
 import type { Random } from "../base/clock.ts";
-import { HEALTH_TURN_SLOT, type Slots } from "../base/slots.ts";
+import { HEALTH_GENERATION_SLOT, type Slots } from "../base/slots.ts";
 import type { Cluster, Endpoint, Warmup } from "../policy/clusters.ts";
 import { isDown } from "./host-health.ts";
 import { isEjected } from "./outlier.ts";
@@ -39,7 +39,7 @@ export class Balancer {
   /** Positions of endpoints on hosts that are up, or of all when none is; the first #upCount count. */
   readonly #up: Int32Array;
   #upCount = 0;
-  #healthTurn: number;
+  #healthGeneration: number;
   readonly #available: Int32Array;
   readonly #credit: Float64Array;
   #weightsEqual: boolean;
@@ -47,7 +47,7 @@ export class Balancer {
   /** Undefined: every endpoint has its full weight. */
   #warmup: BalancerConfig["warmup"];
   readonly #rendezvous: Rendezvous | undefined;
-  #turn: number;
+  #cursor: number;
 
   constructor(config: BalancerConfig, deps: BalancerDeps) {
     const count = config.endpoints.length;
@@ -57,7 +57,7 @@ export class Balancer {
     this.#slots = deps.slots;
     this.#random = deps.random;
     this.#up = new Int32Array(count);
-    this.#healthTurn = this.#slots.read(HEALTH_TURN_SLOT);
+    this.#healthGeneration = this.#slots.read(HEALTH_GENERATION_SLOT);
     if (config.balancer === "consistent_hash")
       this.#rendezvous = new Rendezvous(config.endpoints, config.hashPlaces);
     this.#findUp();
@@ -67,12 +67,12 @@ export class Balancer {
     this.#weightsEqual = this.#weights.every((weight) => weight === this.#weights[0]);
     this.#warmup = config.warmup;
     // Not all agents begin with the same endpoint.
-    this.#turn = count === 0 ? 0 : Math.floor(deps.random.unit() * count);
+    this.#cursor = count === 0 ? 0 : Math.floor(deps.random.unit() * count);
   }
 
   /** A position in the cluster's endpoints, or NONE when every one is ejected. `hash` (32 bits) is what consistent hash goes by. */
   pick(nowMs: number, tried: readonly number[] = NOTHING_TRIED, hash?: number): number {
-    if (this.#slots.read(HEALTH_TURN_SLOT) !== this.#healthTurn) this.#findUp();
+    if (this.#slots.read(HEALTH_GENERATION_SLOT) !== this.#healthGeneration) this.#findUp();
     if (this.#warmup !== undefined) this.#warm(this.#warmup, nowMs);
     const count = this.#upCount;
     if (count === 0) return NONE;
@@ -97,14 +97,14 @@ export class Balancer {
 
   #findUp(): void {
     // The turn first: what changes while we look is looked at again.
-    this.#healthTurn = this.#slots.read(HEALTH_TURN_SLOT);
+    this.#healthGeneration = this.#slots.read(HEALTH_GENERATION_SLOT);
     let found = 0;
     this.#endpoints.forEach((endpoint, i) => {
       if (!isDown(this.#slots, endpoint)) this.#up[found++] = i;
     });
     if (found === 0) for (const i of this.#endpoints.keys()) this.#up[found++] = i;
     this.#upCount = found;
-    this.#rendezvous?.forget();
+    this.#rendezvous?.invalidate();
   }
 
   #pickAmongAvailable(nowMs: number, tried: readonly number[], hash: number | undefined): number {
@@ -142,7 +142,9 @@ export class Balancer {
     if (count === 1) return from[0] as number;
     switch (this.#kind) {
       case "round_robin":
-        return this.#weightsEqual ? this.#nextInTurn(from, count) : this.#mostCredit(from, count);
+        return this.#weightsEqual
+          ? this.#nextRoundRobin(from, count)
+          : this.#mostCredit(from, count);
       case "least_request":
         return this.#lessBusy(this.#sample(from, count), this.#sample(from, count));
       case "random":
@@ -161,9 +163,9 @@ export class Balancer {
       : this.#rendezvous.pickOnce(hash, from, count);
   }
 
-  #nextInTurn(from: Int32Array, count: number): number {
-    this.#turn = this.#turn + 1 >= count ? 0 : this.#turn + 1;
-    return from[this.#turn] as number;
+  #nextRoundRobin(from: Int32Array, count: number): number {
+    this.#cursor = this.#cursor + 1 >= count ? 0 : this.#cursor + 1;
+    return from[this.#cursor] as number;
   }
 
   #mostCredit(from: Int32Array, count: number): number {

@@ -6,13 +6,13 @@ import { SharedSlots } from "../base/slots.ts";
 import { AdaptiveLimit } from "./adaptive-limit.ts";
 import { FairShares, type Share } from "./fair-shares.ts";
 
-const [SLOT, PLACES] = [0, 61];
-const ANSWER_MS = 20;
+const [SLOT, CALLER_SLOTS] = [0, 61];
+const RESPONSE_MS = 20;
 const WAIT_MS = 1_000;
 
 class World {
   readonly clock = new VirtualClock();
-  readonly slots = new SharedSlots(new ArrayBuffer((PLACES + 1) * 5 * 4));
+  readonly slots = new SharedSlots(new ArrayBuffer((CALLER_SLOTS + 1) * 5 * 4));
   readonly threads: readonly FairShares[];
   /** What the app works on, and what waits within it. */
   #working = 0;
@@ -21,7 +21,7 @@ class World {
   readonly took = new Map<string, number[]>();
   readonly refused = new Map<string, number>();
   readonly #capacity: number;
-  answerMs = ANSWER_MS;
+  responseMs = RESPONSE_MS;
   /** Callers that hang up when the answer would come. */
   readonly impatient = new Set<string>();
 
@@ -37,7 +37,7 @@ class World {
             queue: 100,
             waitMs: WAIT_MS,
             slot: SLOT,
-            places: Array.from({ length: PLACES }, (_, i) => SLOT + 5 * (i + 1)),
+            buckets: Array.from({ length: CALLER_SLOTS }, (_, i) => SLOT + 5 * (i + 1)),
           },
           {
             slots: this.slots,
@@ -51,27 +51,27 @@ class World {
   }
 
   /** The app begins with it when it can. */
-  #work(answerMs: number, done: () => void): void {
+  #work(responseMs: number, done: () => void): void {
     if (this.#working >= this.#capacity) {
-      this.#queued.push(() => this.#work(answerMs, done));
+      this.#queued.push(() => this.#work(responseMs, done));
       return;
     }
     this.#working++;
-    this.clock.after(answerMs, () => {
+    this.clock.after(responseMs, () => {
       this.#working--;
       this.#queued.shift()?.();
       done();
     });
   }
 
-  ask(caller: string, share: Share, answerMs = this.answerMs, over = () => {}): void {
-    const cameMs = this.clock.nowMs();
-    const begin = (): void => {
+  request(caller: string, share: Share, responseMs = this.responseMs, over = () => {}): void {
+    const arrivalMs = this.clock.nowMs();
+    const start = (): void => {
       share.claim();
       const startMs = this.clock.nowMs();
-      this.#work(answerMs, () => {
+      this.#work(responseMs, () => {
         const took = this.took.get(caller) ?? [];
-        took.push(this.clock.nowMs() - cameMs);
+        took.push(this.clock.nowMs() - arrivalMs);
         this.took.set(caller, took);
         share.release(startMs, !this.impatient.has(caller));
         over();
@@ -81,35 +81,35 @@ class World {
       this.refused.set(caller, (this.refused.get(caller) ?? 0) + 1);
       over();
     };
-    if (share.hasRoom) begin();
+    if (share.hasCapacity) start();
     else if (!share.mayWait(share.waitMs)) refuse();
-    else this.#wait(share, begin, refuse);
+    else this.#wait(share, start, refuse);
   }
 
-  #wait(share: Share, begin: () => void, refuse: () => void): void {
-    const goOn = (): void => {
+  #wait(share: Share, start: () => void, refuse: () => void): void {
+    const resume = (): void => {
       late.cancel();
-      begin();
+      start();
     };
     const late = this.clock.after(share.waitMs, () => {
-      share.leave(goOn);
+      share.leave(resume);
       refuse();
     });
-    share.wait(goOn);
+    share.wait(resume);
   }
 
   /** Evenly, for so long. */
   send(caller: string, perSecond: number, forMs: number, thread = 0, weight = 1): void {
     const share = (this.threads[thread] as FairShares).of(caller, weight);
     for (let i = 0; i < (forMs * perSecond) / 1_000; i++)
-      this.clock.after((i * 1_000) / perSecond, () => this.ask(caller, share));
+      this.clock.after((i * 1_000) / perSecond, () => this.request(caller, share));
   }
 
   p99(caller: string): number {
     const sorted = [...(this.took.get(caller) ?? [])].sort((a, b) => a - b);
     return sorted[Math.floor(sorted.length * 0.99)] ?? Number.NaN;
   }
-  answered = (caller: string): number => this.took.get(caller)?.length ?? 0;
+  served = (caller: string): number => this.took.get(caller)?.length ?? 0;
 }
 
 // 10 at once, 20 ms each: 500 a second.
@@ -122,11 +122,11 @@ test.each([1, 2])(
     world.send("greedy", 6_000, 10_000, threads - 1);
     world.clock.pass(12_000);
     expect([world.refused.get("a"), world.refused.get("b")]).toEqual([undefined, undefined]);
-    expect([world.answered("a"), world.answered("b")]).toEqual([500, 500]);
-    expect(world.p99("a")).toBeLessThanOrEqual(2 * ANSWER_MS);
-    expect(world.p99("b")).toBeLessThanOrEqual(2 * ANSWER_MS);
+    expect([world.served("a"), world.served("b")]).toEqual([500, 500]);
+    expect(world.p99("a")).toBeLessThanOrEqual(2 * RESPONSE_MS);
+    expect(world.p99("b")).toBeLessThanOrEqual(2 * RESPONSE_MS);
     // Whatever they leave is used.
-    expect(world.answered("greedy")).toBeGreaterThan(3_500);
+    expect(world.served("greedy")).toBeGreaterThan(3_500);
     expect(world.slots.read(SLOT) + world.slots.read(SLOT + 1)).toBe(0);
   },
 );
@@ -137,7 +137,7 @@ test("capacity is divided by weight among those who want more than there is", ()
   world.send("b", 2_000, 5_000, 1, 2);
   world.send("c", 2_000, 5_000, 0, 3);
   world.clock.pass(7_000);
-  const [a, b, c] = [world.answered("a"), world.answered("b"), world.answered("c")];
+  const [a, b, c] = [world.served("a"), world.served("b"), world.served("c")];
   expect(b / a).toBeCloseTo(2, 0);
   expect(c / a).toBeCloseTo(3, 0);
   expect(a + b + c).toBeGreaterThan(2_800);
@@ -147,13 +147,13 @@ test("who cannot be served in time is refused at once, and told when to come bac
   const world = new World(1, 1);
   const share = (world.threads[0] as FairShares).of("a", 1);
   for (let i = 0; i < 80; i++) {
-    world.ask("a", share);
+    world.request("a", share);
     world.clock.pass(1);
   }
   world.clock.pass(5_000);
-  expect(world.answered("a") + (world.refused.get("a") ?? 0)).toBe(80);
+  expect(world.served("a") + (world.refused.get("a") ?? 0)).toBe(80);
   expect(world.refused.get("a")).toBeGreaterThan(20);
-  expect(world.p99("a")).toBeLessThanOrEqual(1_000 + 2 * ANSWER_MS);
+  expect(world.p99("a")).toBeLessThanOrEqual(1_000 + 2 * RESPONSE_MS);
 });
 
 test("the limit is found by measuring, and again when the app has become slower", () => {
@@ -167,9 +167,9 @@ test("the limit is found by measuring, and again when the app has become slower"
     expect(world.threads[0]?.limit).toBeLessThanOrEqual(25);
   };
   load(5_000);
-  expect(world.p99("a")).toBeLessThanOrEqual(2 * ANSWER_MS);
+  expect(world.p99("a")).toBeLessThanOrEqual(2 * RESPONSE_MS);
   world.clock.pass(60_000);
-  world.answerMs = 4 * ANSWER_MS;
+  world.responseMs = 4 * RESPONSE_MS;
   load(10_000);
   expect(world.refused.get("a")).toBeUndefined();
 });
@@ -179,47 +179,47 @@ test("one place is divided by weight, too", () => {
   world.send("a", 100, 20_000, 0, 1);
   world.send("b", 100, 20_000, 0, 3);
   world.clock.pass(22_000);
-  expect(world.answered("b") / world.answered("a")).toBeCloseTo(3, 0);
-  expect(world.answered("a") + world.answered("b")).toBeGreaterThan(950);
+  expect(world.served("b") / world.served("a")).toBeCloseTo(3, 0);
+  expect(world.served("a") + world.served("b")).toBeGreaterThan(950);
 });
 
 /** Its place is `at`. */
-const callerAt = (at: number): string => String.fromCharCode(10 * PLACES + at);
+const callerAt = (at: number): string => String.fromCharCode(10 * CALLER_SLOTS + at);
 
 /** So many callers always have requests waiting. Beside them one caller asks every two seconds, and every ten seconds one asks that never did before.
  *  Returns how many per cent of their requests these lose, and how much of the app's time the greedy ones get. */
-function crowd(limit: number, greedy: number, greedyMs: number, threads = 1, hangUp = false) {
+function contend(limit: number, greedy: number, greedyMs: number, threads = 1, hangUp = false) {
   const random = new SeededRandom(1);
   const world = new World(limit, limit, threads);
   if (hangUp) world.impatient.add("greedy");
   const shareOf = (at: number) => (world.threads[at % threads] as FairShares).of(callerAt(at), 1);
   const vary = (ms: number): number => ms * (0.5 + random.unit());
   for (let i = 0; i < greedy; i++) {
-    const share = shareOf(PLACES - 1 - i);
+    const share = shareOf(CALLER_SLOTS - 1 - i);
     const again = (): void =>
-      world.ask("greedy", share, vary(greedyMs), () => void world.clock.after(vary(20), again));
+      world.request("greedy", share, vary(greedyMs), () => void world.clock.after(vary(20), again));
     for (let j = 0; j < 3 + (3 * limit) / greedy; j++) again();
   }
   const modest = (everyMs: number, name: string, next: () => Share): void => {
     const again = (): void => {
-      world.ask(name, next(), ANSWER_MS);
+      world.request(name, next(), RESPONSE_MS);
       world.clock.after(vary(everyMs), again);
     };
     again();
   };
   const known = shareOf(0);
   modest(2_000, "known", () => known);
-  let came = 0;
-  modest(10_000, "new", () => shareOf(1 + (came++ % (PLACES - 1 - greedy))));
-  world.clock.pass(CROWD_MS);
+  let arrivals = 0;
+  modest(10_000, "new", () => shareOf(1 + (arrivals++ % (CALLER_SLOTS - 1 - greedy))));
+  world.clock.pass(CONTENTION_MS);
   const lost = ["known", "new"].map((name) => {
     const refused = world.refused.get(name) ?? 0;
-    return Math.round((100 * refused) / (refused + world.answered(name)));
+    return Math.round((100 * refused) / (refused + world.served(name)));
   });
-  const used = (world.answered("greedy") * greedyMs) / CROWD_MS / limit;
+  const used = (world.served("greedy") * greedyMs) / CONTENTION_MS / limit;
   return { lost, used };
 }
-const CROWD_MS = 400_000;
+const CONTENTION_MS = 400_000;
 
 test.each([
   // places, greedy callers, their answers' ms, threads, least part that these use
@@ -232,7 +232,7 @@ test.each([
 ])(
   "of %p places %p greedy callers with answers of %p ms leave the others theirs, by %p threads",
   (limit, greedy, greedyMs, threads, least) => {
-    const { lost, used } = crowd(limit, greedy, greedyMs, threads);
+    const { lost, used } = contend(limit, greedy, greedyMs, threads);
     expect(Math.max(...lost)).toBeLessThanOrEqual(5);
     expect(used).toBeGreaterThan(least);
   },
@@ -241,41 +241,41 @@ test.each([
 test("a caller that sends one long request after the other is within its part", () => {
   const world = new World(4, 4);
   const [greedy, steady] = ["a", "b"].map((name) => (world.threads[0] as FairShares).of(name, 1));
-  const repeat = (caller: string, share: Share | undefined, answerMs: number): void =>
-    world.ask(caller, share as Share, answerMs, () => {
-      world.clock.after(20, () => repeat(caller, share, answerMs));
+  const repeat = (caller: string, share: Share | undefined, responseMs: number): void =>
+    world.request(caller, share as Share, responseMs, () => {
+      world.clock.after(20, () => repeat(caller, share, responseMs));
     });
   for (let i = 0; i < 12; i++) repeat("greedy", greedy, 3_000 + 100 * i);
   repeat("steady", steady, 3_000);
-  world.clock.pass(CROWD_MS);
+  world.clock.pass(CONTENTION_MS);
   expect(world.refused.get("steady") ?? 0).toBeLessThanOrEqual(3); // until it is known that requests are long
   expect(world.p99("steady")).toBeLessThan(3_500);
 });
 
 test("greedy callers that hang up before their answers come have had their places all the same", () => {
-  expect(Math.max(...crowd(4, 8, 3_000, 1, true).lost)).toBeLessThanOrEqual(5);
+  expect(Math.max(...contend(4, 8, 3_000, 1, true).lost)).toBeLessThanOrEqual(5);
 });
 
 test("a caller's requests to two ports take turns", () => {
   const world = new World(1, 1);
   const [one, other] = ["a", "a"].map((name) => (world.threads[0] as FairShares).of(name, 1));
   for (let i = 0; i < 20; i++) {
-    world.ask("one", one as Share);
-    world.ask("other", other as Share);
+    world.request("one", one as Share);
+    world.request("other", other as Share);
   }
-  world.clock.pass(20 * ANSWER_MS);
-  expect(Math.abs(world.answered("one") - world.answered("other"))).toBeLessThanOrEqual(1);
+  world.clock.pass(20 * RESPONSE_MS);
+  expect(Math.abs(world.served("one") - world.served("other"))).toBeLessThanOrEqual(1);
 });
 
 test.each([
   [3_000, 3], // one stays free for a caller that may come
   [300, 4],
-])("a sole caller with answers of %p ms gets %p places of 4", (answerMs, places) => {
+])("a sole caller with answers of %p ms gets %p places of 4", (responseMs, permits) => {
   const world = new World(4, 4);
   const share = (world.threads[0] as FairShares).of("a", 1);
   const again = (): void =>
-    world.ask("a", share, answerMs, () => void world.clock.after(20, again));
+    world.request("a", share, responseMs, () => void world.clock.after(20, again));
   for (let i = 0; i < 10; i++) again();
-  world.clock.pass(CROWD_MS);
-  expect((world.answered("a") * answerMs) / CROWD_MS).toBeCloseTo(places, 0);
+  world.clock.pass(CONTENTION_MS);
+  expect((world.served("a") * responseMs) / CONTENTION_MS).toBeCloseTo(permits, 0);
 });

@@ -9,10 +9,10 @@ import type { Slots } from "../base/slots.ts";
 import type { AdaptiveLimit } from "./adaptive-limit.ts";
 
 /** Slots of a workload's block. */
-const UNDER_WAY = 0;
+const ACTIVE = 0;
 const WAITING = 1;
 /** Other threads do not tell this one when they free capacity, so it polls. */
-const LOOK_EVERY_MS = 16;
+const POLL_EVERY_MS = 16;
 /** Weight of the newest sample in the moving average of answer times. */
 const NEWEST = 0.1;
 /** How long it takes to learn whether long requests have the places, if these are all taken. */
@@ -27,7 +27,7 @@ export interface ShareConfig {
   readonly waitMs: number;
   /** First slot of the workload's block, and of each place's. */
   readonly slot: number;
-  readonly places: readonly number[];
+  readonly buckets: readonly number[];
 }
 
 export interface ShareDeps {
@@ -46,12 +46,12 @@ export class FairShares {
   readonly #deps: ShareDeps;
   /** Callers with queued requests in this thread. */
   readonly #waiting = new Set<Share>();
-  #look: Timer | undefined;
+  #pollTimer: Timer | undefined;
   #servesSoon = false;
   /** Milliseconds until an answer begins; 0: none was measured. */
-  answerMs = 0;
+  responseMs = 0;
   /** Which part of the places' time went to requests that kept a place for longer than others may wait. */
-  #longPart = 0;
+  #longFraction = 0;
 
   constructor(config: ShareConfig, deps: ShareDeps) {
     this.config = config;
@@ -59,9 +59,9 @@ export class FairShares {
   }
 
   of(caller: string, weight: number): Share {
-    const { places } = this.config;
-    const place = places[(this.#deps.hashOf(caller) >>> 0) % places.length] as number;
-    return new Share(this, this.#deps.slots, place, weight);
+    const { buckets } = this.config;
+    const bucket = buckets[(this.#deps.hashOf(caller) >>> 0) % buckets.length] as number;
+    return new Share(this, this.#deps.slots, bucket, weight);
   }
 
   get limit(): number {
@@ -70,87 +70,87 @@ export class FairShares {
   }
 
   /** All callers together. */
-  get underWay(): number {
-    return this.#deps.slots.read(this.config.slot + UNDER_WAY);
+  get active(): number {
+    return this.#deps.slots.read(this.config.slot + ACTIVE);
   }
 
   /** Another queued caller goes first. */
   isBehindOthers(share: Share): boolean {
     const { slots } = this.#deps;
-    const { slot, places } = this.config;
+    const { slot, buckets } = this.config;
     if (slots.read(slot + WAITING) <= share.waiting) return false;
     const nowMs = this.#deps.clock.nowMs();
-    const mine = share.underWay / share.weight;
-    const dueMs = this.#dueInMs(share.place, nowMs) - ONE_THREAD_MS;
-    return places.some((place) => {
-      if (place === share.place || slots.read(place + WAITING) <= 0) return false;
-      const theirs = slots.read(place + UNDER_WAY) / this.#weightAt(place);
-      return theirs < mine || (theirs === mine && this.#dueInMs(place, nowMs) < dueMs);
+    const mine = share.active / share.weight;
+    const dueMs = this.#dueInMs(share.bucket, nowMs) - ONE_THREAD_MS;
+    return buckets.some((bucket) => {
+      if (bucket === share.bucket || slots.read(bucket + WAITING) <= 0) return false;
+      const theirs = slots.read(bucket + ACTIVE) / this.#weightAt(bucket);
+      return theirs < mine || (theirs === mine && this.#dueInMs(bucket, nowMs) < dueMs);
     });
   }
 
   /** From now until its next turn is due. Callers that did not come lately are first. */
-  #dueInMs(place: number, nowMs: number): number {
-    if (!this.#cameLately(place, nowMs)) return Number.NEGATIVE_INFINITY;
-    return (this.#deps.slots.read(place + DUE) - Math.floor(nowMs)) | 0;
+  #dueInMs(bucket: number, nowMs: number): number {
+    if (!this.#isRecent(bucket, nowMs)) return Number.NEGATIVE_INFINITY;
+    return (this.#deps.slots.read(bucket + DUE) - Math.floor(nowMs)) | 0;
   }
 
-  #cameLately(place: number, nowMs: number): boolean {
-    const seen = this.#deps.slots.read(place + SEEN);
-    return seen !== 0 && ((secondOf(nowMs) - seen) | 0) < LATELY_S;
+  #isRecent(bucket: number, nowMs: number): boolean {
+    const seen = this.#deps.slots.read(bucket + SEEN);
+    return seen !== 0 && ((secondOf(nowMs) - seen) | 0) < RECENT_S;
   }
 
   /** The weight of the caller that queued there last, in any thread. */
-  #weightAt(place: number): number {
-    return (this.#deps.slots.read(place + WEIGHT) || WEIGHT_PARTS) / WEIGHT_PARTS;
+  #weightAt(bucket: number): number {
+    return (this.#deps.slots.read(bucket + WEIGHT) || WEIGHT_PARTS) / WEIGHT_PARTS;
   }
 
   /** Requests that it may have under way while all want more than there is. `isThere`: whether the caller at that place is one of them. */
-  partOf(share: Share, isThere = (place: number) => this.#isBusy(place)): number {
-    let others = this.#keepsRoom ? 1 : 0;
-    for (const place of this.config.places)
-      if (place !== share.place && isThere(place)) others += this.#weightAt(place);
+  fairShareOf(share: Share, isCompeting = (bucket: number) => this.#isBusy(bucket)): number {
+    let others = this.#reservesPermit ? 1 : 0;
+    for (const bucket of this.config.buckets)
+      if (bucket !== share.bucket && isCompeting(bucket)) others += this.#weightAt(bucket);
     return (this.limit * share.weight) / (share.weight + others);
   }
 
-  #isBusy(place: number): boolean {
+  #isBusy(bucket: number): boolean {
     const { slots } = this.#deps;
-    return slots.read(place + UNDER_WAY) + slots.read(place + WAITING) > 0;
+    return slots.read(bucket + ACTIVE) + slots.read(bucket + WAITING) > 0;
   }
 
   /** Long requests have most places. A caller that comes anew could not wait until they give one back, so one more caller is counted. */
-  get #keepsRoom(): boolean {
-    return this.#longPart > LONG_PART_MAX && this.limit >= KEEPS_LAST_FROM;
+  get #reservesPermit(): boolean {
+    return this.#longFraction > LONG_FRACTION_MAX && this.limit >= RESERVE_FROM_LIMIT;
   }
 
   /** For a request of that caller. The last place is only for callers that have less than their part beside all who called lately. Where requests are long,
    *  the parts leave it free: else several greedy callers would have every place when another comes. */
-  hasPlace(share: Share): boolean {
-    const free = this.limit - this.underWay;
-    if (free !== 1 || this.limit < KEEPS_LAST_FROM) return free > 0;
+  hasPermitFor(share: Share): boolean {
+    const free = this.limit - this.active;
+    if (free !== 1 || this.limit < RESERVE_FROM_LIMIT) return free > 0;
     const nowMs = this.#deps.clock.nowMs();
-    const { underWay } = share;
-    const part = this.partOf(
+    const { active } = share;
+    const fairShare = this.fairShareOf(
       share,
-      (place) => this.#isBusy(place) || this.#cameLately(place, nowMs),
+      (bucket) => this.#isBusy(bucket) || this.#isRecent(bucket, nowMs),
     );
-    if (!this.#keepsRoom) return underWay < part;
-    return underWay + 1 <= part || (underWay === 0 && this.#dueInMs(share.place, nowMs) <= 0);
+    if (!this.#reservesPermit) return active < fairShare;
+    return active + 1 <= fairShare || (active === 0 && this.#dueInMs(share.bucket, nowMs) <= 0);
   }
 
-  seen(place: number): void {
-    this.#deps.slots.write(place + SEEN, secondOf(this.#deps.clock.nowMs()));
+  seen(bucket: number): void {
+    this.#deps.slots.write(bucket + SEEN, secondOf(this.#deps.clock.nowMs()));
   }
 
-  count(place: number, what: typeof UNDER_WAY | typeof WAITING, delta: number): void {
-    this.#deps.slots.hold(this.config.slot + what, delta);
-    this.#deps.slots.hold(place + what, delta);
+  count(bucket: number, counter: typeof ACTIVE | typeof WAITING, delta: number): void {
+    this.#deps.slots.hold(this.config.slot + counter, delta);
+    this.#deps.slots.hold(bucket + counter, delta);
   }
 
   entered(share: Share): void {
     this.#waiting.add(share);
-    this.#look ??= this.#deps.timers.after(LOOK_EVERY_MS, () => {
-      this.#look = undefined;
+    this.#pollTimer ??= this.#deps.timers.after(POLL_EVERY_MS, () => {
+      this.#pollTimer = undefined;
       this.serve();
     });
   }
@@ -160,22 +160,23 @@ export class FairShares {
   }
 
   /** The caller had a place since then. Its next turn is due when that was its part of the time. */
-  had(share: Share, sinceMs: number, isAnswered: boolean): void {
+  recordUse(share: Share, sinceMs: number, hasResponse: boolean): void {
     const { slots, clock } = this.#deps;
     const ms = clock.nowMs() - sinceMs;
-    if (isAnswered) this.#measured(ms);
+    if (hasResponse) this.#measured(ms);
     const isLong = ms > this.config.waitMs ? 1 : 0;
-    this.#longPart += (isLong - this.#longPart) * Math.min(1, ms / (this.limit * LEARN_MS));
-    if (!this.#keepsRoom && slots.read(this.config.slot + WAITING) <= 0) return;
-    this.seen(share.place);
-    const dueMs = sinceMs + (ms * (isLong ? LONG_COUNTS : 1)) / this.partOf(share);
-    slots.write(share.place + DUE, Math.floor(dueMs) | 0);
+    this.#longFraction += (isLong - this.#longFraction) * Math.min(1, ms / (this.limit * LEARN_MS));
+    if (!this.#reservesPermit && slots.read(this.config.slot + WAITING) <= 0) return;
+    this.seen(share.bucket);
+    const dueMs = sinceMs + (ms * (isLong ? LONG_COUNTS : 1)) / this.fairShareOf(share);
+    slots.write(share.bucket + DUE, Math.floor(dueMs) | 0);
   }
 
   #measured(ms: number): void {
-    this.answerMs = this.answerMs === 0 ? ms : this.answerMs + NEWEST * (ms - this.answerMs);
+    this.responseMs =
+      this.responseMs === 0 ? ms : this.responseMs + NEWEST * (ms - this.responseMs);
     const { limit } = this.config;
-    if (typeof limit !== "number") limit.measured(ms, this.underWay);
+    if (typeof limit !== "number") limit.record(ms, this.active);
   }
 
   /** A request is over. */
@@ -191,7 +192,7 @@ export class FairShares {
   /** Starts queued requests while there is capacity. */
   serve(): void {
     for (let next = this.#next(); next !== undefined; next = this.#next()) {
-      next.call();
+      next.startNext();
       if (this.#waiting.delete(next)) this.#waiting.add(next); // a caller's ports take turns
     }
     const [some] = this.#waiting;
@@ -203,15 +204,15 @@ export class FairShares {
     let best: Share | undefined;
     for (const share of this.#waiting)
       if (best === undefined || this.#isBefore(share, best)) best = share;
-    if (best === undefined || !this.hasPlace(best)) return undefined;
+    if (best === undefined || !this.hasPermitFor(best)) return undefined;
     return this.isBehindOthers(best) ? undefined : best;
   }
 
   #isBefore(one: Share, other: Share): boolean {
-    const more = one.underWay / one.weight - other.underWay / other.weight;
+    const more = one.active / one.weight - other.active / other.weight;
     if (more !== 0) return more < 0;
     const nowMs = this.#deps.clock.nowMs();
-    return this.#dueInMs(one.place, nowMs) < this.#dueInMs(other.place, nowMs);
+    return this.#dueInMs(one.bucket, nowMs) < this.#dueInMs(other.bucket, nowMs);
   }
 }
 
@@ -220,59 +221,59 @@ const WEIGHT = 2;
 const WEIGHT_PARTS = 1_000;
 /** Another: the second in which its last request began; 0: none did. */
 const SEEN = 3;
-const LATELY_S = 60;
+const RECENT_S = 60;
 /** Another: when its next turn is due, in milliseconds, 32 bits. */
 const DUE = 4;
 /** Long requests count so many times: callers that use less than half of their part then go before those that use all of it. */
 const LONG_COUNTS = 2;
 /** A thread serves its own callers for so long before it leaves a place to another thread's, since that one has to poll for it. */
 const ONE_THREAD_MS = 50;
-const LONG_PART_MAX = 0.5;
+const LONG_FRACTION_MAX = 0.5;
 /** With fewer places one that stays empty would cost too much. A limit that is measured has three at least. */
-const KEEPS_LAST_FROM = 3;
+const RESERVE_FROM_LIMIT = 3;
 const secondOf = (nowMs: number): number => Math.floor(nowMs / 1_000 + 1) | 0;
 
 /** Of one caller. */
 export class Share {
-  readonly place: number;
+  readonly bucket: number;
   readonly weight: number;
   readonly #all: FairShares;
   readonly #slots: Slots;
   readonly #queue: (() => void)[] = [];
 
-  constructor(all: FairShares, slots: Slots, place: number, weight: number) {
+  constructor(all: FairShares, slots: Slots, bucket: number, weight: number) {
     this.#all = all;
     this.#slots = slots;
-    this.place = place;
+    this.bucket = bucket;
     this.weight = weight;
   }
 
-  get underWay(): number {
-    return this.#slots.read(this.place + UNDER_WAY);
+  get active(): number {
+    return this.#slots.read(this.bucket + ACTIVE);
   }
   /** In all threads. */
   get waiting(): number {
-    return this.#slots.read(this.place + WAITING);
+    return this.#slots.read(this.bucket + WAITING);
   }
 
   /** The next request need not wait. */
-  get hasRoom(): boolean {
+  get hasCapacity(): boolean {
     const all = this.#all;
-    return this.#queue.length === 0 && all.hasPlace(this) && !all.isBehindOthers(this);
+    return this.#queue.length === 0 && all.hasPermitFor(this) && !all.isBehindOthers(this);
   }
 
   /** How long the next request would wait, as far as that can be known: for the place that is free next, and for its caller's requests before it. */
   get expectedMs(): number {
-    const { answerMs, limit } = this.#all;
-    const atOnce = Math.max(this.underWay, this.#all.partOf(this));
-    return answerMs * (1 / (limit + 1) + this.waiting / atOnce);
+    const { responseMs, limit } = this.#all;
+    const atOnce = Math.max(this.active, this.#all.fairShareOf(this));
+    return responseMs * (1 / (limit + 1) + this.waiting / atOnce);
   }
 
   /** Whether there is a place in the queue for a request that waits for so long at most, and hope for it. */
   mayWait(withinMs: number): boolean {
     if (this.waiting >= this.#all.config.queue) return false;
     // The next place may be free at any time, and a caller that has none gets it. Refused at once it would never get one.
-    const isNext = this.waiting === 0 && this.underWay === 0;
+    const isNext = this.waiting === 0 && this.active === 0;
     return (isNext && withinMs >= this.waitMs) || this.expectedMs <= withinMs;
   }
 
@@ -281,42 +282,42 @@ export class Share {
   }
 
   /** `goOn` is called once there is room, and claims it within that call, or never. */
-  wait(goOn: () => void): void {
-    this.#slots.write(this.place + WEIGHT, Math.round(this.weight * WEIGHT_PARTS));
-    this.#queue.push(goOn);
-    this.#all.count(this.place, WAITING, 1);
+  wait(resume: () => void): void {
+    this.#slots.write(this.bucket + WEIGHT, Math.round(this.weight * WEIGHT_PARTS));
+    this.#queue.push(resume);
+    this.#all.count(this.bucket, WAITING, 1);
     this.#all.entered(this);
   }
 
-  leave(goOn: () => void): void {
-    const at = this.#queue.indexOf(goOn);
+  leave(resume: () => void): void {
+    const at = this.#queue.indexOf(resume);
     if (at < 0) return;
     this.#queue.splice(at, 1);
     this.#left();
   }
 
   #left(): void {
-    this.#all.count(this.place, WAITING, -1);
+    this.#all.count(this.bucket, WAITING, -1);
     if (this.#queue.length === 0) this.#all.left(this);
   }
 
-  call(): void {
-    const goOn = this.#queue.shift();
-    if (goOn === undefined) return;
+  startNext(): void {
+    const resume = this.#queue.shift();
+    if (resume === undefined) return;
     this.#left();
-    goOn();
+    resume();
   }
 
   /** A request is under way. */
   claim(): void {
-    this.#all.seen(this.place);
-    this.#all.count(this.place, UNDER_WAY, 1);
+    this.#all.seen(this.bucket);
+    this.#all.count(this.bucket, ACTIVE, 1);
   }
 
   /** `isAnswered`: its answer has begun. */
-  release(sinceMs: number, isAnswered: boolean): void {
-    this.#all.count(this.place, UNDER_WAY, -1);
-    this.#all.had(this, sinceMs, isAnswered);
+  release(sinceMs: number, hasResponse: boolean): void {
+    this.#all.count(this.bucket, ACTIVE, -1);
+    this.#all.recordUse(this, sinceMs, hasResponse);
     this.#all.freed();
   }
 }

@@ -1,6 +1,11 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "../base/clock.ts";
-import { HEALTH_TURN_SLOT, HOST_LEAVING, HOSTS_DOWN_SLOT, SharedSlots } from "../base/slots.ts";
+import {
+  HEALTH_GENERATION_SLOT,
+  HOST_LEAVING,
+  HOSTS_DOWN_SLOT,
+  SharedSlots,
+} from "../base/slots.ts";
 import type { Endpoint } from "../policy/clusters.ts";
 import { Balancer } from "./balancer.ts";
 import { vouchFor } from "./host-health.ts";
@@ -36,10 +41,10 @@ class Fixture {
   );
 
   /** As the gossip session does. */
-  lower(i: number, isDown = true): void {
+  markDown(i: number, isDown = true): void {
     this.slots.write(healthOf(i), isDown ? 1 : 0);
     this.slots.add(HOSTS_DOWN_SLOT, isDown ? 1 : -1);
-    this.slots.add(HEALTH_TURN_SLOT, 1);
+    this.slots.add(HEALTH_GENERATION_SLOT, 1);
   }
 
   get picked(): number[] {
@@ -50,10 +55,10 @@ class Fixture {
 test("an endpoint whose host is down is picked no more, and again when it is back", () => {
   const fixture = new Fixture();
   expect(fixture.picked).toEqual([0, 1, 2]);
-  fixture.lower(1);
+  fixture.markDown(1);
   expect(fixture.picked).toEqual([0, 2]);
   expect(fixture.balancer.pick(0, [0])).toBe(2);
-  fixture.lower(1, false);
+  fixture.markDown(1, false);
   expect(fixture.picked).toEqual([0, 1, 2]);
 });
 
@@ -70,7 +75,7 @@ test("a balancer that is made while a host is down leaves it out from the first 
 
 test("where every host is down all are tried", () => {
   const fixture = new Fixture();
-  for (const i of [0, 1, 2]) fixture.lower(i);
+  for (const i of [0, 1, 2]) fixture.markDown(i);
   expect(fixture.picked).toEqual([0, 1, 2]);
 });
 
@@ -91,7 +96,7 @@ test("an endpoint of no member is nobody's to lower", () => {
 
 test("a success of ours outweighs what gossip says, on every thread", () => {
   const fixture = new Fixture();
-  fixture.lower(1);
+  fixture.markDown(1);
   vouchFor(fixture.slots, fixture.endpoints[1] as Endpoint);
   expect(fixture.picked).toEqual([0, 1, 2]);
   vouchFor(fixture.slots, fixture.endpoints[0] as Endpoint);
@@ -100,7 +105,7 @@ test("a success of ours outweighs what gossip says, on every thread", () => {
 
 test("no success outweighs that a host asks for no traffic itself", () => {
   const fixture = new Fixture();
-  fixture.lower(1);
+  fixture.markDown(1);
   fixture.slots.write(healthOf(1), HOST_LEAVING);
   vouchFor(fixture.slots, fixture.endpoints[1] as Endpoint);
   expect(fixture.picked).toEqual([0, 2]);

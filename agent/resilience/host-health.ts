@@ -5,7 +5,7 @@
 //   any --the host asks for no traffic itself (it ends, or its clock is wrong)--> leaving, which no success outweighs
 //   any --the host answers again--> up
 import {
-  HEALTH_TURN_SLOT,
+  HEALTH_GENERATION_SLOT,
   HOST_DOWN,
   HOST_LEAVING,
   HOST_VOUCHED,
@@ -26,5 +26,5 @@ export function vouchFor(slots: Slots, endpoint: Endpoint): void {
   const { hostHealth } = endpoint.slots;
   if (hostHealth === undefined || slots.read(hostHealth) !== HOST_DOWN) return;
   if (slots.exchange(hostHealth, HOST_DOWN, HOST_VOUCHED) !== HOST_DOWN) return;
-  slots.add(HEALTH_TURN_SLOT, 1);
+  slots.add(HEALTH_GENERATION_SLOT, 1);
 }

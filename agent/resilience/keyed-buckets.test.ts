@@ -7,15 +7,15 @@ const RATE = rateOf(1, 1_000, 2);
 
 test("each key has a bucket of its own, and the same one every time", () => {
   const buckets = new KeyedBuckets(SEED, bucketMemory(1_024));
-  const places = new Set<number>();
+  const indexes = new Set<number>();
   for (let i = 0; i < 200; i++) {
     const at = buckets.find(`key ${i}`, 0);
     if (at === undefined) throw new Error("no place in a table that is mostly empty");
     expect(buckets.find(`key ${i}`, 500)).toBe(at);
     expect([0, 1, 2].map(() => buckets.take(at, RATE, 0) === 0)).toEqual([true, true, false]);
-    places.add(at);
+    indexes.add(at);
   }
-  expect(places.size).toBe(200);
+  expect(indexes.size).toBe(200);
 });
 
 test("two threads that share the memory and the seed mean the same bucket", () => {

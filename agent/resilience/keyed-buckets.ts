@@ -14,11 +14,11 @@
 // Two keys of the same tag and places would share a bucket: that is one chance in 2^40 or so for any two, and nobody who lacks the seed
 // can look for them.
 import { SharedSlots, type Slots } from "../base/slots.ts";
-import { type Rate, restMs, takeToken } from "./token-bucket.ts";
+import { msUntilFull, type Rate, takeToken } from "./token-bucket.ts";
 
 const ENTRY_SLOTS = 4;
 /** Places of a key, one behind the other. */
-const PLACES = 8;
+const PROBES = 8;
 const FREE = 0;
 const BUSY = -1;
 /** A thread may still write there. If it died, the place stays so. */
@@ -40,7 +40,7 @@ interface Range {
   readonly count: number;
 }
 interface Wanted {
-  readonly place: number;
+  readonly index: number;
   readonly tag: number;
   readonly now: number;
 }
@@ -76,8 +76,8 @@ export class KeyedBuckets {
   /** Where the bucket of `key` is, for takeToken(); undefined: there is no place for it. `caller`: who asks, in no other words than it has
    *  proven, or cannot choose. */
   find(key: string, nowMs: number, caller?: string): number | undefined {
-    const [place, tag] = this.#placeOf(key);
-    const wanted = { place, tag, now: Math.floor(nowMs) | 0 };
+    const [index, tag] = this.#indexAndTagOf(key);
+    const wanted = { index, tag, now: Math.floor(nowMs) | 0 };
     const open = { first: 0, count: this.#open };
     if (this.#parts === 0 || caller === undefined) return this.#findIn(open, wanted, true);
     const known = this.#findIn(open, wanted, false);
@@ -93,24 +93,24 @@ export class KeyedBuckets {
 
   #findIn(range: Range, wanted: Wanted, mayClaim: boolean): number | undefined {
     // Each time that another thread was faster one place less is free.
-    for (let tries = 0; tries <= PLACES; tries++) {
-      const found = this.#lookFor(range, wanted, mayClaim);
+    for (let tries = 0; tries <= PROBES; tries++) {
+      const found = this.#probe(range, wanted, mayClaim);
       if (found !== "taken meanwhile") return found;
     }
     return undefined;
   }
 
-  #lookFor(
+  #probe(
     { first, count }: Range,
-    { place, tag, now }: Wanted,
+    { index, tag, now }: Wanted,
     mayClaim: boolean,
   ): number | undefined | "taken meanwhile" {
     let spare = -1;
     let spareTag = FREE;
-    for (let i = 0; i < PLACES; i++) {
-      const at = (first + ((place + i) % count)) * ENTRY_SLOTS;
+    for (let i = 0; i < PROBES; i++) {
+      const at = (first + ((index + i) % count)) * ENTRY_SLOTS;
       const found = this.#readTag(at);
-      if (found === tag) return this.#isKept(at, tag, now) ? at + USED : "taken meanwhile";
+      if (found === tag) return this.#pin(at, tag, now) ? at + USED : "taken meanwhile";
       const isUsed = found === GIVEN_UP || (found !== FREE && !this.#isFull(at, now));
       if (spare < 0 && !isUsed) {
         spare = at;
@@ -135,13 +135,13 @@ export class KeyedBuckets {
   }
 
   /** Nobody takes over for another key what this one found. */
-  #isKept(at: number, tag: number, now: number): boolean {
+  #pin(at: number, tag: number, now: number): boolean {
     if (!this.#isFull(at, now)) return true;
-    this.#keepUntil(at, now + FOUND_MS);
+    this.#pinUntil(at, now + FOUND_MS);
     return this.slots.read(at) === tag;
   }
 
-  #keepUntil(at: number, ms: number): void {
+  #pinUntil(at: number, ms: number): void {
     for (;;) {
       const before = this.slots.read(at + FULL_AT);
       const isLater = ((before - ms) | 0) >= 0;
@@ -172,11 +172,11 @@ export class KeyedBuckets {
   /** As takeToken(), for what find() gave. */
   take(bucket: number, rate: Rate, nowMs: number): number {
     const waitMs = takeToken(this.slots, bucket, rate, nowMs);
-    this.#keepUntil(bucket - USED, Math.floor(nowMs) + restMs(this.slots, bucket, rate) + 1);
+    this.#pinUntil(bucket - USED, Math.floor(nowMs) + msUntilFull(this.slots, bucket, rate) + 1);
     return waitMs;
   }
 
-  #placeOf(key: string): [place: number, tag: number] {
+  #indexAndTagOf(key: string): [index: number, tag: number] {
     halfSipHash(key, this.#seed, this.#hash);
     const [high = 0, low = 0] = this.#hash;
     const isTag = low !== FREE && low !== BUSY && low !== GIVEN_UP && low !== LEFT;

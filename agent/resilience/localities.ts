@@ -3,7 +3,7 @@
 
 import type { Cluster, LocalityPolicy } from "../policy/clusters.ts";
 import type { Labels } from "../policy/match/labels.ts";
-import { localityHolds, localityOf, withTopology } from "../policy/match/locality.ts";
+import { localityMatches, localityOf, withTopology } from "../policy/match/locality.ts";
 import { sharesByZone } from "./zones.ts";
 
 export interface Group {
@@ -15,19 +15,19 @@ export interface Group {
   readonly positions: readonly number[];
 }
 
-type Placed = { readonly labels: Labels };
+type Labelled = { readonly labels: Labels };
 
 /** Undefined: all endpoints are alike to the caller. `callers`: all instances of it, this one too. */
 export function groupsFor(
   { locality: setting, outlier }: Pick<Cluster, "locality" | "outlier">,
   caller: Labels,
-  endpoints: readonly Placed[],
-  callers: () => readonly Placed[],
+  endpoints: readonly Labelled[],
+  callers: () => readonly Labelled[],
 ): readonly Group[] | undefined {
   if (setting === "off") return undefined;
   if (setting?.zonesFrom !== undefined)
     return regionsFor(setting, setting.zonesFrom, { caller, endpoints, callers: callers() });
-  const shares = setting?.distribute?.find(({ from }) => localityHolds(from, localityOf(caller)));
+  const shares = setting?.distribute?.find(({ from }) => localityMatches(from, localityOf(caller)));
   if (shares !== undefined) return sharesOf(shares.to, endpoints);
   if (outlier === undefined || setting?.distribute !== undefined) return undefined;
   const distance = distanceFrom(caller, setting);
@@ -38,7 +38,7 @@ export function groupsFor(
 
 const distanceFrom =
   (caller: Labels, { labels, failover = [] }: LocalityPolicy = {}) =>
-  ({ labels: there }: Placed): number =>
+  ({ labels: there }: Labelled): number =>
     labels === undefined
       ? distanceTo(localityOf(caller), localityOf(there), failover)
       : labels.length - commonLabels(labels, caller, there);
@@ -51,7 +51,7 @@ const inOrder = (byDistance: ReadonlyMap<string, readonly number[]>) =>
 function regionsFor(
   setting: LocalityPolicy,
   endpointsMin: number,
-  given: Record<"endpoints" | "callers", readonly Placed[]> & { readonly caller: Labels },
+  given: Record<"endpoints" | "callers", readonly Labelled[]> & { readonly caller: Labels },
 ): readonly Group[] | undefined {
   const { caller, endpoints, callers } = given;
   const [region, zone] = localityOf(caller).split("/");
@@ -63,7 +63,7 @@ function regionsFor(
   );
   const zones = new Map<string, number[]>();
   for (const at of nearest) {
-    const there = zoneOf(endpoints[at] as Placed);
+    const there = zoneOf(endpoints[at] as Labelled);
     zones.set(there, [...(zones.get(there) ?? []), at]);
   }
   const here = `${region}/${zone}`;
@@ -77,17 +77,17 @@ function regionsFor(
   return levels.flatMap((level, priority) => level.map((one) => ({ priority, ...one })));
 }
 
-const zoneOf = ({ labels }: Placed): string => localityOf(labels).split("/", 2).join("/");
+const zoneOf = ({ labels }: Labelled): string => localityOf(labels).split("/", 2).join("/");
 
 /** A place that no share names gets nothing. Places that one share means have parts of it by their endpoints. */
 function sharesOf(
   shares: readonly { readonly to: string; readonly weight: number }[],
-  endpoints: readonly Placed[],
+  endpoints: readonly Labelled[],
 ): readonly Group[] {
   const rest = new Set(endpoints.keys());
   return shares.flatMap(({ to, weight }) => {
     const positions = [...rest].filter((at) =>
-      localityHolds(to, localityOf((endpoints[at] as Placed).labels)),
+      localityMatches(to, localityOf((endpoints[at] as Labelled).labels)),
     );
     for (const at of positions) rest.delete(at);
     return positions.length === 0 ? [] : { priority: 0, weight, positions };
@@ -124,8 +124,8 @@ function commonLabels(wanted: readonly string[], caller: Labels, there: Labels):
 }
 
 function groupBy(
-  endpoints: readonly Placed[],
-  keyOf: (endpoint: Placed) => string,
+  endpoints: readonly Labelled[],
+  keyOf: (endpoint: Labelled) => string,
 ): ReadonlyMap<string, readonly number[]> {
   const groups = new Map<string, number[]>();
   endpoints.forEach((endpoint, at) => {

@@ -9,18 +9,18 @@ import { isEjected } from "./outlier.ts";
 
 const OVERPROVISIONING = 1.4;
 
-interface Place extends Group {
+interface Locality extends Group {
   readonly endpoints: readonly Endpoint[];
   readonly balancer: Balancer;
 }
 
 export class LocalityBalancer {
-  readonly #places: readonly Place[];
+  readonly #localities: readonly Locality[];
   readonly #deps: BalancerDeps;
 
   constructor(config: BalancerConfig, groups: readonly Group[], deps: BalancerDeps) {
     this.#deps = deps;
-    this.#places = groups.map((group) => {
+    this.#localities = groups.map((group) => {
       const pick = <T>(from: readonly T[]): T[] => group.positions.map((at) => from[at] as T);
       const endpoints = pick(config.endpoints);
       const warmup = config.warmup && { ...config.warmup, since: pick(config.warmup.since) };
@@ -35,29 +35,31 @@ export class LocalityBalancer {
   /** As Balancer's. */
   pick(nowMs: number, tried: readonly number[] = [], hash?: number): number {
     const share = hash === undefined ? this.#deps.random.unit() : (hash >>> 0) / 2 ** 32;
-    const healthy = this.#places.map((place) => healthOf(place, this.#deps.slots, nowMs, tried));
-    const place = this.#choose(healthy, share) ?? this.#places[0];
-    if (place === undefined) return NONE;
-    const own = tried.map((at) => place.positions.indexOf(at)).filter((at) => at >= 0);
-    return place.positions[place.balancer.pick(nowMs, own, hash)] ?? NONE;
+    const healthy = this.#localities.map((locality) =>
+      healthOf(locality, this.#deps.slots, nowMs, tried),
+    );
+    const locality = this.#choose(healthy, share) ?? this.#localities[0];
+    if (locality === undefined) return NONE;
+    const own = tried.map((at) => locality.positions.indexOf(at)).filter((at) => at >= 0);
+    return locality.positions[locality.balancer.pick(nowMs, own, hash)] ?? NONE;
   }
 
   /** By what each can take, the nearest first. Undefined: none can take anything. */
-  #choose(healthy: readonly number[], share: number): Place | undefined {
-    const loads = this.#places.map(() => 0);
+  #choose(healthy: readonly number[], share: number): Locality | undefined {
+    const loads = this.#localities.map(() => 0);
     let left = 1;
-    for (const priority of new Set(this.#places.map((one) => one.priority))) {
-      const level = [...this.#places.keys()].filter(
-        (at) => this.#places[at]?.priority === priority,
+    for (const priority of new Set(this.#localities.map((one) => one.priority))) {
+      const level = [...this.#localities.keys()].filter(
+        (at) => this.#localities[at]?.priority === priority,
       );
-      const size = sum(level.map((at) => this.#places[at]?.endpoints.length ?? 0));
+      const size = sum(level.map((at) => this.#localities[at]?.endpoints.length ?? 0));
       const up = sum(
-        level.map((at) => (healthy[at] ?? 0) * (this.#places[at]?.endpoints.length ?? 0)),
+        level.map((at) => (healthy[at] ?? 0) * (this.#localities[at]?.endpoints.length ?? 0)),
       );
       const load = Math.min(left, (OVERPROVISIONING * up) / size);
       const weights = level.map(
         (at) =>
-          (this.#places[at]?.weight ?? 0) * Math.min(1, OVERPROVISIONING * (healthy[at] ?? 0)),
+          (this.#localities[at]?.weight ?? 0) * Math.min(1, OVERPROVISIONING * (healthy[at] ?? 0)),
       );
       const total = sum(weights);
       if (total === 0) continue;
@@ -67,7 +69,7 @@ export class LocalityBalancer {
       left -= load;
     }
     let at = share * sum(loads);
-    return this.#places.find((_, i) => {
+    return this.#localities.find((_, i) => {
       at -= loads[i] ?? 0;
       return at < 0;
     });
@@ -76,7 +78,7 @@ export class LocalityBalancer {
 
 /** The share of its endpoints that can be had; of a request that is tried again: that it has not tried. */
 function healthOf(
-  { endpoints, positions }: Place,
+  { endpoints, positions }: Locality,
   slots: Slots,
   nowMs: number,
   tried: readonly number[],

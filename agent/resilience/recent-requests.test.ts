@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { SharedSlots } from "../base/slots.ts";
-import { noteRequest, recentRequests } from "./recent-requests.ts";
+import { recentRequests, recordRequest } from "./recent-requests.ts";
 
 test("requests count for as long as is said, whichever thread they began on", () => {
   const memory = new SharedArrayBuffer(64);
@@ -8,8 +8,8 @@ test("requests count for as long as is said, whichever thread they began on", ()
   const recent = { first: 1, overMs: 1_000 };
   const countAt = (ms: number): number => recentRequests(threads[0], recent, ms);
   for (let ms = 5_000; ms < 6_000; ms += 10)
-    noteRequest(threads[ms % 20 === 0 ? 0 : 1], recent, ms);
+    recordRequest(threads[ms % 20 === 0 ? 0 : 1], recent, ms);
   expect([5_999, 6_000, 6_750, 7_000].map(countAt)).toEqual([100, 100, 25, 0]);
-  noteRequest(threads[1], recent, 9_500);
+  recordRequest(threads[1], recent, 9_500);
   expect([9_999, 60_000].map(countAt)).toEqual([1, 0]);
 });

@@ -3,19 +3,19 @@
 import type { Slots } from "../base/slots.ts";
 import type { RecentSlots } from "../policy/clusters.ts";
 
-export function noteRequest(slots: Slots, recent: RecentSlots, nowMs: number): void {
-  turn(slots, recent, nowMs);
+export function recordRequest(slots: Slots, recent: RecentSlots, nowMs: number): void {
+  rotate(slots, recent, nowMs);
   slots.add(recent.first + 1, 1);
 }
 
 export function recentRequests(slots: Slots, recent: RecentSlots, nowMs: number): number {
-  turn(slots, recent, nowMs);
+  rotate(slots, recent, nowMs);
   const { first, overMs } = recent;
   const left = 1 - (nowMs % overMs) / overMs;
   return slots.read(first + 1) + Math.floor(slots.read(first + 2) * left);
 }
 
-function turn(slots: Slots, { first, overMs }: RecentSlots, nowMs: number): void {
+function rotate(slots: Slots, { first, overMs }: RecentSlots, nowMs: number): void {
   const period = Math.floor(nowMs / overMs) | 0;
   const known = slots.read(first);
   if (known === period || slots.exchange(first, known, period) !== known) return;

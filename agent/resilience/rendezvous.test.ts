@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { type Candidate, keyHash, PLACES, Rendezvous } from "./rendezvous.ts";
+import { type Candidate, keyHash, Rendezvous, TABLE_SIZE } from "./rendezvous.ts";
 
 const KEYS = Array.from({ length: 20_000 }, (_, i) => keyHash(`192.0.2.${i}`));
 const addresses = (count: number): string[] =>
@@ -57,7 +57,7 @@ describe("keys", () => {
       const back = new Rendezvous(all);
       const [some, whole] = [Int32Array.of(1, 2, 3, 4), Int32Array.of(0, 1, 2, 3, 4)];
       for (const key of KEYS) back.pick(key, some, 4);
-      back.forget();
+      back.invalidate();
       expect(KEYS.map((key) => all[back.pick(key, whole, 5)]?.id ?? "")).toEqual(before);
     }
   });
@@ -68,6 +68,6 @@ describe("keys", () => {
     const first = table.pick(5, all, 3);
     const another = Int32Array.of((first + 1) % 3);
     expect(table.pickOnce(5, another, 1)).toBe((first + 1) % 3);
-    expect(table.pick(5 + PLACES, another, 1)).toBe(first);
+    expect(table.pick(5 + TABLE_SIZE, another, 1)).toBe(first);
   });
 });

@@ -5,7 +5,7 @@
 // and threads come to the same answers by themselves: only the endpoints' ids and weights count.
 
 /** Keys are told apart no finer than this, unless a rule wants more. A table is 64 KiB, for each cluster, caller's identity and thread that picks by hash. */
-export const PLACES = 16_384;
+export const TABLE_SIZE = 16_384;
 const UNKNOWN = -1;
 const TWO_32 = 2 ** 32;
 
@@ -21,12 +21,12 @@ export class Rendezvous {
   readonly #second: Int32Array;
   readonly #isWeighted: boolean;
   /** Made at the first pick. */
-  #places: Int32Array | undefined;
+  #table: Int32Array | undefined;
   readonly #count: number;
 
   /** `places`: a power of two. */
-  constructor(candidates: readonly Candidate[], places = PLACES) {
-    this.#count = places;
+  constructor(candidates: readonly Candidate[], tableSize = TABLE_SIZE) {
+    this.#count = tableSize;
     this.#candidates = candidates;
     this.#first = Int32Array.from(candidates, ({ id }) => keyHash(id));
     this.#second = Int32Array.from(candidates, ({ id }) => keyHash(`${id} `));
@@ -34,29 +34,29 @@ export class Rendezvous {
   }
 
   /** Others are up than before. */
-  forget(): void {
-    this.#places?.fill(UNKNOWN);
+  invalidate(): void {
+    this.#table?.fill(UNKNOWN);
   }
 
   /** One of from[0..count), positions of candidates, which are the same ones until forget(). */
   pick(hash: number, from: Int32Array, count: number): number {
-    this.#places ??= new Int32Array(this.#count).fill(UNKNOWN);
-    const place = hash & (this.#count - 1);
-    const known = this.#places[place] as number;
+    this.#table ??= new Int32Array(this.#count).fill(UNKNOWN);
+    const index = hash & (this.#count - 1);
+    const known = this.#table[index] as number;
     if (known !== UNKNOWN) return known;
     const found = this.pickOnce(hash, from, count);
-    this.#places[place] = found;
+    this.#table[index] = found;
     return found;
   }
 
   /** The same for a choice of its own, at a cost that grows with `count`. */
   pickOnce(hash: number, from: Int32Array, count: number): number {
-    const place = hash & (this.#count - 1);
+    const index = hash & (this.#count - 1);
     let best = from[0] as number;
     let bestScore = Number.NEGATIVE_INFINITY;
     for (let i = 0; i < count; i++) {
       const at = from[i] as number;
-      const score = this.#score(place, at);
+      const score = this.#score(index, at);
       if (score <= bestScore) continue;
       best = at;
       bestScore = score;
@@ -64,8 +64,8 @@ export class Rendezvous {
     return best;
   }
 
-  #score(place: number, at: number): number {
-    const mixed = mix(mix(place ^ (this.#first[at] as number)) ^ (this.#second[at] as number));
+  #score(index: number, at: number): number {
+    const mixed = mix(mix(index ^ (this.#first[at] as number)) ^ (this.#second[at] as number));
     if (!this.#isWeighted) return mixed >>> 0;
     const { weight } = this.#candidates[at] as Candidate;
     return weight / -Math.log(((mixed >>> 0) + 0.5) / TWO_32);

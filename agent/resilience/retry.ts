@@ -15,7 +15,7 @@ export function retriesMax(
 }
 
 /** How a try failed without a response. */
-export type TryFailure =
+export type AttemptFailure =
   /** No connection came about, its timeout included: nothing was sent. */
   | "connect_failure"
   /** The connection ended before the response was whole. */
@@ -24,7 +24,7 @@ export type TryFailure =
   | "refused"
   | "per_try_timeout";
 
-export function retriesFailure(policy: RetryPolicy, failure: TryFailure): boolean {
+export function retriesFailure(policy: RetryPolicy, failure: AttemptFailure): boolean {
   for (const condition of policy.on) {
     if (condition === "5xx" || condition === "gateway-error") return true;
     if (condition === "reset") return true;

@@ -2,10 +2,10 @@
 // share the counts, so they stop together. Only a later step of the rollout lets requests through again.
 import type { Slots } from "../base/slots.ts";
 import {
+  evaluateCanary,
   FAILED,
   GROUP_SIZE,
-  judge,
-  latencyPlace,
+  latencyIndex,
   REFUSED,
   requestsOf,
 } from "../policy/canary-analysis.ts";
@@ -17,9 +17,9 @@ import type { Rollout } from "../policy/routing.ts";
 const WAITING_MAX = 20;
 const WAITING_TIMES = 3;
 /** Programs are slow when they start: the first answers of each step count as quick. */
-const COLD_ANSWERS = 20;
+const COLD_RESPONSES = 20;
 /** Then the guard begins anew: a version that was good for days must not live on that. */
-const REQUESTS_KEPT = 2_000;
+const WINDOW_REQUESTS = 2_000;
 
 export class RolloutGuard {
   readonly percent: number;
@@ -27,7 +27,7 @@ export class RolloutGuard {
   readonly cookie: string | undefined;
   readonly before: VersionCount;
   readonly now: VersionCount;
-  readonly #places: readonly number[];
+  readonly #counterSlots: readonly number[];
   readonly #slots: Slots;
   readonly #groups = [new Array<number>(GROUP_SIZE), new Array<number>(GROUP_SIZE)] as const;
 
@@ -35,7 +35,7 @@ export class RolloutGuard {
     this.name = rollout.name;
     this.percent = rollout.percent;
     this.cookie = rollout.cookie;
-    this.#places = rollout.slots;
+    this.#counterSlots = rollout.slots;
     this.#slots = slots;
     this.before = new VersionCount(this, false);
     this.now = new VersionCount(this, true);
@@ -50,27 +50,27 @@ export class RolloutGuard {
   }
 
   read(counter: number): number {
-    return this.#slots.read(this.#places[counter] ?? 0);
+    return this.#slots.read(this.#counterSlots[counter] ?? 0);
   }
 
   /** Returns the new count. */
   add(counter: number): number {
-    return this.#slots.add(this.#places[counter] ?? 0, 1);
+    return this.#slots.add(this.#counterSlots[counter] ?? 0, 1);
   }
 
   /** Given back when the thread dies. */
   wait(counter: number, delta: 1 | -1): void {
-    this.#slots.hold(this.#places[counter] ?? 0, delta);
+    this.#slots.hold(this.#counterSlots[counter] ?? 0, delta);
   }
 
-  look(): void {
+  evaluate(): void {
     const [before, now] = this.#groups;
     for (let i = 0; i < GROUP_SIZE; i++) {
       before[i] = this.#since(COUNTER.before, i);
       now[i] = this.#since(COUNTER.now, i);
     }
-    if (judge(before, now, 0).is === "return") this.#write(COUNTER.stopped, 1);
-    else if (requestsOf(now) >= REQUESTS_KEPT) this.#beginAnew();
+    if (evaluateCanary(before, now, 0).is === "return") this.#write(COUNTER.stopped, 1);
+    else if (requestsOf(now) >= WINDOW_REQUESTS) this.#resetWindow();
   }
 
   #since(group: number, i: number): number {
@@ -78,13 +78,13 @@ export class RolloutGuard {
     return Math.max(0, (this.read(group + i) - this.read(base)) | 0);
   }
 
-  #beginAnew(): void {
+  #resetWindow(): void {
     for (let i = 0; i < 2 * GROUP_SIZE; i++)
       this.#write(COUNTER.base + i, this.read(COUNTER.before + i));
   }
 
   #write(counter: number, value: number): void {
-    this.#slots.write(this.#places[counter] ?? 0, value);
+    this.#slots.write(this.#counterSlots[counter] ?? 0, value);
   }
 }
 
@@ -107,9 +107,9 @@ export class VersionCount {
   }
 
   /** Its answer began, or it was given up. */
-  answered(ms: number): void {
-    const isCold = this.#isNew && this.#guard.add(COUNTER.answered) <= COLD_ANSWERS;
-    this.#guard.add(this.#group + latencyPlace(isCold ? 0 : ms));
+  responded(ms: number): void {
+    const isCold = this.#isNew && this.#guard.add(COUNTER.responded) <= COLD_RESPONSES;
+    this.#guard.add(this.#group + latencyIndex(isCold ? 0 : ms));
     this.#guard.wait(this.#waiting, -1);
   }
 
@@ -117,6 +117,6 @@ export class VersionCount {
   ended(outcome: "good" | "refused" | "failed"): void {
     if (outcome !== "good")
       this.#guard.add(this.#group + (outcome === "failed" ? FAILED : REFUSED));
-    if (this.#isNew) this.#guard.look();
+    if (this.#isNew) this.#guard.evaluate();
   }
 }

@@ -48,7 +48,7 @@ export function returnToken(slots: Slots, at: number, rate: Rate): void {
 }
 
 /** In how many milliseconds the bucket is full again, if nobody takes any more. */
-export const restMs = (slots: Slots, at: number, rate: Rate): number =>
+export const msUntilFull = (slots: Slots, at: number, rate: Rate): number =>
   Math.ceil(slots.read(at) / rate.gain) * rate.stepMs;
 
 /** Who moves the time forward gives back what became free since. Between the two another thread may refuse a token too many, never

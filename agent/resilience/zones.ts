@@ -18,13 +18,16 @@ export function sharesByZone(
   const own = zones.get(here);
   if (own === undefined || zones.size < 2 || !callers.includes(here)) return undefined;
   const total = [...zones.values()].reduce((sum, { length }) => sum + length, 0);
-  const roomIn = (zone: string): number => (zones.get(zone)?.length ?? 0) / total;
-  const askedBy = (zone: string): number =>
+  const capacityIn = (zone: string): number => (zones.get(zone)?.length ?? 0) / total;
+  const demandIn = (zone: string): number =>
     callers.filter((one) => one === zone).length / callers.length;
-  const staying = Math.min(1, roomIn(here) / askedBy(here));
+  const staying = Math.min(1, capacityIn(here) / demandIn(here));
   const others = [...zones]
     .filter(([zone]) => zone !== here)
-    .map(([zone, positions]) => ({ spare: Math.max(0, roomIn(zone) - askedBy(zone)), positions }));
+    .map(([zone, positions]) => ({
+      spare: Math.max(0, capacityIn(zone) - demandIn(zone)),
+      positions,
+    }));
   const spare = others.reduce((sum, one) => sum + one.spare, 0);
   const weightOf = (one: { readonly spare: number }): number =>
     spare === 0 ? 0 : ((1 - staying) * one.spare) / spare;

@@ -1,7 +1,7 @@
 // The entry of a thread that compiles one version whole. Its owner is agent/control/config/compiler-threads.ts.
 import { type CompileJob, compileParts, type Outcome } from "../control/config/version-compiler.ts";
 import { compile } from "../policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../policy/compile/inputs/allocators.ts";
 
 declare const self: {
   onmessage: ((event: { data: CompileJob }) => void) | null;
@@ -9,6 +9,6 @@ declare const self: {
 };
 
 self.onmessage = async ({ data: { change, slots, ports, ...job } }) => {
-  const books = { slots: SlotBook.of(slots), ports: PortBook.of(ports) };
-  self.postMessage(await compileParts(change, { ...job, ...books, compile }));
+  const allocators = { slots: SlotAllocator.of(slots), ports: PortAllocator.of(ports) };
+  self.postMessage(await compileParts(change, { ...job, ...allocators, compile }));
 };

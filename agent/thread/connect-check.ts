@@ -1,46 +1,46 @@
 // The first data thread answers for servers while their callers wait in connect(). worker.ts loads this once it serves: until then calls are let in.
-import { ForgottenCalls, type ForgottenCallsDeps } from "../os/container-conntrack.ts";
+import { ConntrackRestorer, type ConntrackRestorerDeps } from "../os/container-conntrack.ts";
 import { uidOf } from "../os/host/host-facts.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import { HeldCalls } from "../os/netlink/nfqueue.ts";
-import { Standings } from "../proxy/connect-check/checker.ts";
+import { ConnectQueue } from "../os/netlink/nfqueue.ts";
+import { ConnectChecker } from "../proxy/connect-check/checker.ts";
 import { reportFailedConnect } from "../proxy/connect-check/failed-connect.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 
-export interface ThreadHeldCalls extends Pick<ForgottenCalls, "heard"> {
+export interface ThreadConnectCheck extends Pick<ConntrackRestorer, "onReply"> {
   close(): void;
 }
 
-export function startHeldCalls(
+export function startConnectCheck(
   loop: Loop,
   plane: DataPlane,
   containerPort: number,
-  threads: ForgottenCallsDeps,
-): ThreadHeldCalls {
-  const standings = new Standings(plane);
-  const failed = (standing: string) =>
-    plane.deps.metrics.counter("ironmesh_connects_failed_total", { standing });
-  const forgotten = new ForgottenCalls(loop, containerPort, threads);
-  const calls = new HeldCalls(
+  threads: ConntrackRestorerDeps,
+): ThreadConnectCheck {
+  const checker = new ConnectChecker(plane);
+  const failed = (result: string) =>
+    plane.deps.metrics.counter("ironmesh_connects_failed_total", { standing: result });
+  const forgotten = new ConntrackRestorer(loop, containerPort, threads);
+  const calls = new ConnectQueue(
     loop,
-    (call, answer) =>
-      standings.ask(call, (standing) => {
-        answer(standing);
-        if (standing === "up") return;
-        failed(standing).add();
-        reportFailedConnect(plane, call, standing, localUid);
+    (call, reply) =>
+      checker.check(call, (result) => {
+        reply(result);
+        if (result === "up") return;
+        failed(result).add();
+        reportFailedConnect(plane, call, result, localUid);
       }),
-    (packet, tell) => forgotten.take(packet, tell),
+    (packet, report) => forgotten.check(packet, report),
     (code) =>
       plane.deps.log.warn("connections to a server that is down are accepted and then closed", {
         reason: `the kernel does not let the agent hold them (NFQUEUE): ${code}`,
       }),
   );
   return {
-    heard: (...answer) => forgotten.heard(...answer),
+    onReply: (...reply) => forgotten.onReply(...reply),
     close() {
       calls.close();
-      standings.close();
+      checker.close();
     },
   };
 }

@@ -3,7 +3,7 @@ import type { Log } from "../base/log.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import { AppDials } from "../os/tcp/transparent-dial.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
@@ -17,7 +17,7 @@ import { UdpGateways } from "./udp-gateways.ts";
 export interface ThreadDatagrams {
   acceptMesh(stream: Stream): void;
   /** After DataPlane.swap(). `workloads` undefined: nobody declares UDP any more. Throws CannotListen. */
-  follow(
+  update(
     workloads: readonly WorkloadListener[] | undefined,
     gateways: readonly GatewayDatagrams[],
   ): void;
@@ -26,7 +26,7 @@ export interface ThreadDatagrams {
   /** Peers' sessions. */
   readonly accepted: number;
   /** What a successor has to be given. */
-  sockets(): readonly KeptDescriptor[];
+  sockets(): readonly NamedDescriptor[];
   /** A successor has them: flows go on there, and what is under way is still heard here. */
   handOver(): void;
   close(): void;
@@ -53,17 +53,17 @@ export function startDatagrams(
   const gateways = new UdpGateways({
     ...{ loop, store, log },
     listensIpv6: config.listensIpv6,
-    take: (datagram) => udp.takeAsked(datagram),
+    take: (datagram) => udp.takeGateway(datagram),
     bug: plane.deps.bug,
   });
   return {
     acceptMesh: (stream) => udp.acceptMesh(stream),
-    follow(workloads, ports) {
+    update(workloads, ports) {
       udp.swap();
-      listeners.follow(config.isRedirected ? workloads : undefined);
-      gateways.follow(ports);
+      listeners.update(config.isRedirected ? workloads : undefined);
+      gateways.update(ports);
     },
-    renewed: (identities) => udp.renewed(identities),
+    renewed: (identities) => udp.onCertificatesRenewed(identities),
     hostsChanged: () => udp.hostsChanged(),
     get accepted() {
       return udp.accepted;
@@ -71,7 +71,7 @@ export function startDatagrams(
     sockets: () => [...listeners.sockets, ...gateways.sockets],
     handOver() {
       listeners.close();
-      gateways.giveAway();
+      gateways.handOver();
       udp.handOver();
     },
     close() {

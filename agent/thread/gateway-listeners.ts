@@ -3,26 +3,26 @@ import type { Timer } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { GatewayPlace } from "../proxy/context/gateway-listener.ts";
+import type { GatewayAddress } from "../proxy/context/gateway-listener.ts";
 
 /** Another program may give the port up. */
 const TRY_AGAIN_MS = 2_000;
 
-const keyOf = ({ address = "*", port }: GatewayPlace): string => `${address} ${port}`;
+const keyOf = ({ address = "*", port }: GatewayAddress): string => `${address} ${port}`;
 
 interface Deps<L> {
   readonly loop: Loop;
   readonly log: Log;
   /** Throws CannotListen. */
-  listen(place: GatewayPlace): L;
+  listen(listenAddress: GatewayAddress): L;
 }
 
-export class EdgeListeners<L extends { retire(): void }> {
+export class GatewayListeners<L extends { retire(): void }> {
   readonly #deps: Deps<L>;
   readonly #listeners = new Map<string, L>();
   /** Ports that another program has, as the log was told of them. */
   readonly #missing = new Set<string>();
-  #wanted: readonly GatewayPlace[] = [];
+  #wanted: readonly GatewayAddress[] = [];
   #retry: Timer | undefined;
 
   constructor(deps: Deps<L>) {
@@ -34,9 +34,9 @@ export class EdgeListeners<L extends { retire(): void }> {
   }
 
   /** Opens what is new and closes what is gone. */
-  follow(places: readonly GatewayPlace[]): void {
-    this.#wanted = places;
-    const keys = new Set(places.map(keyOf));
+  update(listenAddresses: readonly GatewayAddress[]): void {
+    this.#wanted = listenAddresses;
+    const keys = new Set(listenAddresses.map(keyOf));
     for (const [key, listener] of this.#listeners) {
       if (keys.has(key)) continue;
       listener.retire();
@@ -49,17 +49,17 @@ export class EdgeListeners<L extends { retire(): void }> {
   #open(): void {
     this.#retry?.cancel();
     this.#retry = undefined;
-    for (const place of this.#wanted) {
-      const key = keyOf(place);
+    for (const listenAddress of this.#wanted) {
+      const key = keyOf(listenAddress);
       if (this.#listeners.has(key)) continue;
       try {
-        this.#listeners.set(key, this.#deps.listen(place));
+        this.#listeners.set(key, this.#deps.listen(listenAddress));
         if (this.#missing.delete(key))
-          this.#deps.log.info("the gateway's port is free now", { ...place });
+          this.#deps.log.info("the gateway's port is free now", { ...listenAddress });
       } catch (error) {
         if (!(error instanceof CannotListen)) throw error;
         if (!this.#missing.has(key))
-          this.#deps.log.error(`gateway: ${error.message}`, { ...place });
+          this.#deps.log.error(`gateway: ${error.message}`, { ...listenAddress });
         this.#missing.add(key);
       }
     }

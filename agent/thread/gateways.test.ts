@@ -5,10 +5,10 @@ import net, { type AddressInfo } from "node:net";
 import tls from "node:tls";
 import { run } from "../../cli/demo/lab/shell.ts";
 import { freePort } from "../../test/support/base/free-port.ts";
-import { appAt, RealEdge } from "../../test/support/gateway/real-gateway.ts";
+import { appAt, RealGateway } from "../../test/support/gateway/real-gateway.ts";
 
 const NAME = "shop.example.com";
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let port: number;
 
@@ -30,8 +30,8 @@ spec: { hosts: ["*"], gateways: [public], http: [{ route: [{ destination: { host
 `;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  await edge.keep("shop", "*.example.com");
+  edge = await RealGateway.start();
+  await edge.addCredential("shop", "*.example.com");
   app = createServer((request, response) => response.end(JSON.stringify(request.headers)));
   await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
   port = await freePort();
@@ -43,11 +43,11 @@ afterAll(() => {
 });
 
 /** The response to a client that sends `before` and then asks within TLS. */
-async function ask(options: tls.ConnectionOptions = {}, before = ""): Promise<string> {
+async function request(options: tls.ConnectionOptions = {}, before = ""): Promise<string> {
   const socket = net.connect(port, "127.0.0.1");
   await new Promise((resolve) => socket.once("connect", resolve));
   if (before !== "") socket.write(before);
-  const client = tls.connect({ socket, servername: NAME, ca: edge.authority.pem, ...options });
+  const client = tls.connect({ socket, servername: NAME, ca: edge.ca.pem, ...options });
   client.write(`GET / HTTP/1.1\r\nhost: ${NAME}\r\nconnection: close\r\n\r\n`);
   let text = "";
   for await (const chunk of client) text += chunk;
@@ -56,7 +56,7 @@ async function ask(options: tls.ConnectionOptions = {}, before = ""): Promise<st
 
 test("a client is served whatever version of HTTP it offers", async () => {
   for (const ALPNProtocols of [undefined, ["http/1.0"], ["http/1.1"], ["h3", "http/1.1"]])
-    expect(await ask({ ALPNProtocols })).toStartWith("HTTP/1.1 200 ");
+    expect(await request({ ALPNProtocols })).toStartWith("HTTP/1.1 200 ");
   expect(edge.bugs).toEqual([]);
 });
 
@@ -98,7 +98,7 @@ test("clients that give up during their handshake leave nothing behind", async (
     return new Promise((resolve) => socket.once("close", resolve));
   });
   await Promise.all(over);
-  expect(await ask()).toStartWith("HTTP/1.1 200 ");
+  expect(await request()).toStartWith("HTTP/1.1 200 ");
   while (edge.openConnections > 0) await new Promise((resolve) => setTimeout(resolve, 5));
   expect(edge.bugs).toEqual([]);
 });
@@ -106,7 +106,7 @@ test("clients that give up during their handshake leave nothing behind", async (
 test("app and access log are told the address that a load balancer names, also for TLS", async () => {
   const agent = "process: { agent: true }";
   edge.use(resources(), (text) => text.replace(agent, `${agent}, proxyProtocol: true`));
-  const text = await ask({}, "PROXY TCP4 203.0.113.5 10.0.0.1 4321 443\r\n");
+  const text = await request({}, "PROXY TCP4 203.0.113.5 10.0.0.1 4321 443\r\n");
   expect(text).toContain('"x-forwarded-for":"203.0.113.5"');
   while (edge.records.length < 26) await new Promise((resolve) => setTimeout(resolve, 5));
   expect(edge.records.at(-1)?.["downstream_remote_address"]).toBe("203.0.113.5:4321");

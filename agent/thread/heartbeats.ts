@@ -1,24 +1,29 @@
 // The first data thread sends heartbeats to neighbours of the gossip pool, without a turn of its loop. The main thread has the host's seat in the pool
 // (agent/control/gossip/gossip-pool.ts).
-import type { HeartbeatNews } from "../control/supervisor/thread-messages.ts";
+import type { HeartbeatEvent } from "../control/supervisor/thread-messages.ts";
 import { type HeartbeatPlan, Heartbeats } from "../membership/heartbeats.ts";
 import type { Loop, Upkeep } from "../os/loop/loop.ts";
 import { HeartbeatSockets } from "../os/udp/heartbeat-sockets.ts";
 
-export class ThreadUpkeep implements Upkeep {
+export class HeartbeatSender implements Upkeep {
   readonly #loop: Loop;
-  readonly #tell: (news: HeartbeatNews) => void;
+  readonly #emit: (event: HeartbeatEvent) => void;
   readonly #beat: () => void;
   readonly #address: string | undefined;
   #sockets: HeartbeatSockets | undefined;
   #heartbeats: Heartbeats | undefined;
 
   /** `beat`: tells the main thread that this one is well (agent/control/supervisor/stall-detector.ts). */
-  constructor(loop: Loop, beat: () => void, tell: (news: HeartbeatNews) => void, address?: string) {
+  constructor(
+    loop: Loop,
+    beat: () => void,
+    emit: (event: HeartbeatEvent) => void,
+    address?: string,
+  ) {
     this.#address = address;
     this.#loop = loop;
     this.#beat = beat;
-    this.#tell = tell;
+    this.#emit = emit;
     loop.upkeep = this;
   }
 
@@ -40,20 +45,20 @@ export class ThreadUpkeep implements Upkeep {
       return;
     }
     this.#heartbeats ??= this.#start();
-    this.#heartbeats.follow(plan);
+    this.#heartbeats.update(plan);
   }
 
   #start(): Heartbeats {
-    const tell = this.#tell;
+    const emit = this.#emit;
     const sockets = new HeartbeatSockets(this.#loop, this.#address);
     this.#sockets = sockets;
-    tell({ is: "opened", ports: sockets.ports });
+    emit({ is: "opened", ports: sockets.ports });
     return new Heartbeats({
       clock: this.#loop,
       net: sockets,
-      onHeard: (name) => tell({ is: "heard", name }),
-      onMissed: (name) => tell({ is: "missed", name }),
-      onClockSet: () => tell({ is: "clock_set" }),
+      onReceived: (name) => emit({ is: "heard", name }),
+      onMissed: (name) => emit({ is: "missed", name }),
+      onClockSet: () => emit({ is: "clock_set" }),
     });
   }
 }

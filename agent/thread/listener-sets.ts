@@ -4,17 +4,17 @@
 import type { Log } from "../base/log.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { TcpStream } from "../os/tcp/tcp.ts";
 import type { ThreadListeners, WorkloadListener } from "../os/thread-listeners.ts";
 import type { MeshKeys } from "../os/tls/mesh-tls.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { GatewaysWhenDeclared } from "./gateways-when-declared.ts";
+import type { LazyGateways } from "./lazy-gateways.ts";
 
 interface ListenerSet {
   readonly listeners: ThreadListeners;
-  readonly gateways: GatewaysWhenDeclared;
+  readonly gateways: LazyGateways;
 }
 
 export interface ListenerSetsDeps {
@@ -41,20 +41,23 @@ export class ListenerSets {
   }
 
   /** Accepts on these sockets from now on, and opens those that are missing. */
-  take(set: number, kept: readonly KeptDescriptor[]): void {
+  take(set: number, kept: readonly NamedDescriptor[]): void {
     const { loop, notifySocket, log } = this.#deps;
     if (this.#isClosed) {
       for (const { fd } of kept) loop.closeLater(fd);
       return;
     }
     try {
-      this.begin(set, new ListenerStore({ thread: set, notifySocket, kept, waits: true }, loop));
-      const taken = this.#sets.get(set);
-      if (this.#keys !== undefined) taken?.listeners.openMesh(this.#keys);
+      this.begin(
+        set,
+        new ListenerStore({ thread: set, notifySocket, stored: kept, waits: true }, loop),
+      );
+      const opened = this.#sets.get(set);
+      if (this.#keys !== undefined) opened?.listeners.openMesh(this.#keys);
       if (this.#served === undefined) return;
       const [snapshot, workloads] = this.#served;
-      taken?.listeners.follow(workloads);
-      taken?.gateways.follow(snapshot, () => {});
+      opened?.listeners.update(workloads);
+      opened?.gateways.update(snapshot, () => {});
     } catch (error) {
       if (!(error instanceof CannotListen)) throw error;
       // Other threads have the same ports, and what is open is known.
@@ -63,7 +66,7 @@ export class ListenerSets {
   }
 
   /** Accepts no more on that set, which is for the thread of that epoll. Undefined: they could not be given, and stay. */
-  give(set: number, epoll: number): readonly KeptDescriptor[] | undefined {
+  give(set: number, epoll: number): readonly NamedDescriptor[] | undefined {
     const given = this.#sets.get(set);
     if (given === undefined) return [];
     const { loop } = this.#deps;
@@ -75,8 +78,8 @@ export class ListenerSets {
     }
     const sockets = fds.map((fd) => given.store.describe(fd));
     this.#sets.delete(set);
-    given.listeners.giveAway();
-    given.gateways.giveAway();
+    given.listeners.handOver();
+    given.gateways.handOver();
     return sockets;
   }
 
@@ -93,20 +96,20 @@ export class ListenerSets {
   }
 
   /** `isFollowed` is called in the order of the snapshots. */
-  follow(snapshot: Snapshot, workloads: readonly WorkloadListener[], isFollowed: () => void): void {
+  update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
     this.#served = [snapshot, workloads];
     let left = this.#sets.size;
-    if (left === 0) isFollowed();
+    if (left === 0) onApplied();
     for (const { listeners, gateways } of [...this.#sets.values()]) {
-      listeners.follow(workloads);
-      gateways.follow(snapshot, () => {
-        if (--left === 0) isFollowed();
+      listeners.update(workloads);
+      gateways.update(snapshot, () => {
+        if (--left === 0) onApplied();
       });
     }
   }
 
   /** What a successor has to be given. */
-  get sockets(): readonly KeptDescriptor[] {
+  get sockets(): readonly NamedDescriptor[] {
     return [...this.#sets.values()].flatMap(socketsOf);
   }
 
@@ -115,10 +118,10 @@ export class ListenerSets {
     this.#end("close");
   }
   /** What waits in the sockets is a successor's. */
-  giveAway(): void {
-    this.#end("giveAway");
+  handOver(): void {
+    this.#end("handOver");
   }
-  #end(how: "close" | "giveAway"): void {
+  #end(how: "close" | "handOver"): void {
     this.#isClosed = true;
     for (const { listeners, gateways } of this.#sets.values()) {
       listeners[how]();
@@ -127,7 +130,7 @@ export class ListenerSets {
   }
 }
 
-const socketsOf = ({ listeners, gateways }: ListenerSet): readonly KeptDescriptor[] => [
+const socketsOf = ({ listeners, gateways }: ListenerSet): readonly NamedDescriptor[] => [
   ...listeners.sockets,
   ...gateways.sockets(),
 ];

@@ -1,23 +1,23 @@
-// Looking up names of endpoints, wired: see lookups-when-used.ts.
+// Looking up names of endpoints, wired: see lazy-lookups.ts.
 import { SeededRandom } from "../base/clock.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import { isLocalAddress } from "../os/netlink/route.ts";
-import type { NameNews } from "../policy/resolved-hosts.ts";
+import type { ResolutionEvent } from "../policy/resolved-hosts.ts";
 import { lookUp } from "../proxy/dns/lookup.ts";
-import { NameWatch } from "../proxy/dns/refresher.ts";
+import { DnsRefresher } from "../proxy/dns/refresher.ts";
 import { forwardersOf, randomId } from "./dns.ts";
 
 export function startLookups(
   loop: Loop,
   network: Network,
   config: ThreadConfig,
-  { metrics, tell }: LookupsDeps,
-): NameWatch {
+  { metrics, report }: LookupsDeps,
+): DnsRefresher {
   const deps = { forwarders: forwardersOf(loop, network), timers: loop.wheel, randomId };
-  return new NameWatch(
+  return new DnsRefresher(
     config, // read at each question
     {
       lookUp: (question, done) =>
@@ -29,7 +29,7 @@ export function startLookups(
       random: new SeededRandom(config.seed),
       nowMs: () => loop.nowMs(),
       isLocalAddress: (address) => isLocalAddress(loop, address),
-      tell,
+      report,
     },
   );
 }
@@ -37,5 +37,5 @@ export function startLookups(
 export interface LookupsDeps {
   readonly metrics: SeriesTable;
   bug(error: unknown): void;
-  tell(news: NameNews): void;
+  report(event: ResolutionEvent): void;
 }

@@ -3,58 +3,58 @@
 // anew. What is under way stays where it began. worker.ts wires it.
 import type {
   MovedConnection,
-  SharingFromThread,
-  SharingToThread,
-  ThreadPlace,
-} from "../control/supervisor/sharing-messages.ts";
+  RebalanceFromThread,
+  RebalanceToThread,
+  ThreadTarget,
+} from "../control/supervisor/rebalance-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import { endsOf, originalDestination } from "../os/loop/socket.ts";
 import type { ThreadCalls } from "../os/thread-listeners.ts";
-import type { MeshStreams } from "../protocol/mesh/mux/pool.ts";
+import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { ListenerSets } from "./listener-sets.ts";
 
 /** A busy connection is between two requests only for moments: it is looked for so often, and for so long. */
-const LOOK_EVERY_MS = 5;
+const POLL_INTERVAL_MS = 5;
 const SHARES_FOR_MS = 2_000;
 /** The same for a thread that leaves, on which little happens. */
 const LEAVES_EVERY_MS = 100;
 /** Connections that cost a look a millisecond or less. */
 const CONNECTIONS_PER_MS = 100;
 
-export interface SharingDeps {
+export interface RebalancerDeps {
   readonly loop: Loop;
   readonly plane: DataPlane;
-  readonly streams: MeshStreams;
+  readonly streams: MuxPool;
   readonly sets: ListenerSets;
   readonly calls: ThreadCalls;
-  tell(message: SharingFromThread): void;
+  send(message: RebalanceFromThread): void;
   /** It leaves, and nothing is open any more. */
   end(): void;
   /** Beside the connections of the data plane. */
   hasOthers(): boolean;
 }
 
-export class Sharing {
-  readonly #deps: SharingDeps;
+export class Rebalancer {
+  readonly #deps: RebalancerDeps;
   #state: "serves" | "shares" | "leaves" | "ends" = "serves";
-  #to: readonly ThreadPlace[] = [];
+  #to: readonly ThreadTarget[] = [];
   /** Connections to give. */
   #left = 0;
   #nextMs = 0;
   #untilMs = 0;
-  #turn = 0;
+  #nextTarget = 0;
 
-  constructor(deps: SharingDeps) {
+  constructor(deps: RebalancerDeps) {
     this.#deps = deps;
   }
 
-  take(message: SharingToThread): void {
-    const { sets, streams, plane, loop, tell } = this.#deps;
+  handle(message: RebalanceToThread): void {
+    const { sets, streams, plane, loop, send } = this.#deps;
     switch (message.type) {
       case "give_listeners": {
         const { set, to } = message;
-        tell({ type: "gave_listeners", set, sockets: sets.give(set, to.epoll) });
+        send({ type: "gave_listeners", set, sockets: sets.give(set, to.epoll) });
         return;
       }
       case "take_listeners":
@@ -79,7 +79,7 @@ export class Sharing {
         if (this.#state === "ends") return;
         this.#state = "serves";
         streams.resume();
-        tell({ type: "stays" });
+        send({ type: "stays" });
         return;
     }
   }
@@ -89,7 +89,7 @@ export class Sharing {
     if (this.#state !== "ends") this.#state = "serves";
   }
 
-  #begin(state: "shares" | "leaves", to: readonly ThreadPlace[], connections: number): void {
+  #begin(state: "shares" | "leaves", to: readonly ThreadTarget[], connections: number): void {
     this.#state = state;
     this.#to = to;
     this.#left = connections;
@@ -97,12 +97,12 @@ export class Sharing {
   }
 
   /** At the end of each turn, when all that it queued was sent. */
-  look(): void {
+  poll(): void {
     if (this.#state === "serves" || this.#state === "ends") return;
     const { loop, plane } = this.#deps;
     const nowMs = loop.nowMs();
     if (nowMs < this.#nextMs) return;
-    const everyMs = this.#state === "leaves" ? LEAVES_EVERY_MS : LOOK_EVERY_MS;
+    const everyMs = this.#state === "leaves" ? LEAVES_EVERY_MS : POLL_INTERVAL_MS;
     this.#nextMs = nowMs + Math.max(everyMs, plane.openConnections / CONNECTIONS_PER_MS);
     this.#give();
     if (this.#state === "leaves") this.#endIfEmpty();
@@ -110,21 +110,21 @@ export class Sharing {
   }
 
   #give(): void {
-    const { plane, calls, tell } = this.#deps;
-    const given = new Map<number, MovedConnection[]>(this.#to.map(({ life }) => [life, []]));
+    const { plane, calls, send } = this.#deps;
+    const given = new Map<number, MovedConnection[]>(this.#to.map(({ serial }) => [serial, []]));
     const released = plane.release(this.#left, (fd) => {
-      const to = this.#to[this.#turn++ % this.#to.length];
-      if (to === undefined || !this.#mayGo(fd, to)) return false;
-      given.get(to.life)?.push({ fd, workload: calls.redirected.workloadOf(fd) });
+      const to = this.#to[this.#nextTarget++ % this.#to.length];
+      if (to === undefined || !this.#canMove(fd, to)) return false;
+      given.get(to.serial)?.push({ fd, workload: calls.redirected.workloadOf(fd) });
       return true;
     });
     this.#left -= released;
     for (const [to, connections] of given)
-      if (connections.length > 0) tell({ type: "gave_connections", to, connections });
+      if (connections.length > 0) send({ type: "gave_connections", to, connections });
   }
 
   /** The other thread finds by the kernel alone where it was going. */
-  #mayGo(fd: number, to: ThreadPlace): boolean {
+  #canMove(fd: number, to: ThreadTarget): boolean {
     const { loop, plane } = this.#deps;
     const ends = endsOf(loop, fd);
     if (ends === undefined || !plane.isListener(ends.own.port)) return false;

@@ -3,29 +3,32 @@ import { MESH_ALPN_RESUME } from "../api/session/mesh-wire.ts";
 import type { Log } from "../base/log.ts";
 import { IGNORE, type Network } from "../base/net/net.ts";
 import { type MovedRelay, type MovedSocket, mapSockets } from "../base/net/relay-state.ts";
-import type { MovingFromThread, MovingToThread } from "../control/supervisor/moving-messages.ts";
+import type {
+  HandoverFromThread,
+  HandoverToThread,
+} from "../control/supervisor/handover-messages.ts";
 import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import { localEnd, originalDestination } from "../os/loop/socket.ts";
-import { Parcels } from "../os/tcp/fd-passing.ts";
+import { FdPassing } from "../os/tcp/fd-passing.ts";
 import { notifierOf } from "../os/tcp/listener-store.ts";
 import { TcpStream } from "../os/tcp/tcp.ts";
 import type { ThreadCalls } from "../os/thread-listeners.ts";
-import { Links } from "../protocol/mesh/tcp/resumable-streams.ts";
+import { ResumableStreams } from "../protocol/mesh/tcp/resumable-streams.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
-import type { KeepRelays } from "../proxy/handover/relay-checkpoint.ts";
+import type { StoreRelays } from "../proxy/handover/relay-checkpoint.ts";
 import { RelayMover } from "../proxy/handover/relay-mover.ts";
 
-export interface MovingDeps {
+export interface RelayHandoverDeps {
   readonly loop: Loop;
   readonly network: Network;
   readonly calls: ThreadCalls;
   readonly metrics: SeriesTable;
   readonly log: Log;
-  tell(message: MovingFromThread): void;
+  send(message: HandoverFromThread): void;
 }
 
-interface MovingConfig {
+interface RelayHandoverConfig {
   readonly notifySocket: string | undefined;
   readonly inboundPort: number;
   readonly containerPort: number;
@@ -33,20 +36,20 @@ interface MovingConfig {
 
 const WARN_EVERY_MS = 1_000;
 
-export class Moving {
-  readonly links: Links;
-  readonly #config: MovingConfig;
-  readonly #deps: MovingDeps;
+export class RelayHandover {
+  readonly links: ResumableStreams;
+  readonly #config: RelayHandoverConfig;
+  readonly #deps: RelayHandoverDeps;
   readonly #claims = new Map<number, (relay: MovedRelay | undefined) => void>();
   #mover: RelayMover | undefined;
-  #turn = 0;
+  #requestId = 0;
   #warnedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(config: MovingConfig, deps: MovingDeps) {
+  constructor(config: RelayHandoverConfig, deps: RelayHandoverDeps) {
     this.#config = config;
     this.#deps = deps;
     const { loop, network, metrics } = deps;
-    this.links = new Links(
+    this.links = new ResumableStreams(
       { resumeAlpn: MESH_ALPN_RESUME },
       {
         network,
@@ -63,22 +66,22 @@ export class Moving {
   /** To be called once: the data plane needs the links, by way of its network. */
   begin(plane: DataPlane): RelayMover {
     const { notifySocket } = this.#config;
-    const { tell } = this.#deps;
+    const { send } = this.#deps;
     this.#mover = new RelayMover(plane, {
       links: this.links,
       openSocket: (socket) => this.#open(socket),
-      park: (relay) => tell({ type: "parked", relay: this.#withCalls(plane, relay) }),
-      claim: (key, answer) => {
-        this.#claims.set(++this.#turn, answer);
-        tell({ type: "claim", turn: this.#turn, key });
+      park: (relay) => send({ type: "parked", relay: this.#withOriginalDestination(plane, relay) }),
+      claim: (key, reply) => {
+        this.#claims.set(++this.#requestId, reply);
+        send({ type: "claim", requestId: this.#requestId, key });
       },
-      keep: notifySocket === undefined ? undefined : this.#keeperFor(plane, notifySocket),
+      storeRelays: notifySocket === undefined ? undefined : this.#storeFor(plane, notifySocket),
       onLost: (reason) => this.#countLost(reason, 1),
     });
     return this.#mover;
   }
 
-  take(message: MovingToThread): void {
+  handle(message: HandoverToThread): void {
     switch (message.type) {
       case "move_out":
         this.#mover?.moveOut(message.limitMs);
@@ -93,9 +96,9 @@ export class Moving {
         this.#mover?.recordLost(message.relay);
         return;
       case "claimed": {
-        const answer = this.#claims.get(message.turn);
-        this.#claims.delete(message.turn);
-        answer?.(message.relay);
+        const reply = this.#claims.get(message.requestId);
+        this.#claims.delete(message.requestId);
+        reply?.(message.relay);
         return;
       }
       case "lost":
@@ -113,23 +116,23 @@ export class Moving {
     log.warn("failed to resume a TCP connection: it was reset", { reason, next });
   }
 
-  #keeperFor(plane: DataPlane, notifySocket: string): KeepRelays {
+  #storeFor(plane: DataPlane, notifySocket: string): StoreRelays {
     const { loop } = this.#deps;
-    const parcels = new Parcels(loop.room);
+    const fdPassing = new FdPassing(loop.scratch);
     return (relays) => {
-      const records = relays.map((relay) => this.#withCalls(plane, relay));
-      const fd = parcels.store(records, notifierOf(loop, notifySocket));
+      const records = relays.map((relay) => this.#withOriginalDestination(plane, relay));
+      const fd = fdPassing.store(records, notifierOf(loop, notifySocket));
       if (fd === undefined) return undefined;
       loop.hold(fd); // so that it is discarded if this thread dies
       return () => {
         loop.unwatch(fd);
-        parcels.discard(fd);
+        fdPassing.discard(fd);
       };
     };
   }
 
   /** The next thread must know where a redirected connection was going, because conntrack may forget it. */
-  #withCalls(plane: DataPlane, relay: MovedRelay): MovedRelay {
+  #withOriginalDestination(plane: DataPlane, relay: MovedRelay): MovedRelay {
     const { loop, calls } = this.#deps;
     return mapSockets(relay, (socket) => {
       if (socket !== relay.down.end) return socket;
@@ -148,10 +151,10 @@ export class Moving {
     const { loop, calls } = this.#deps;
     loop.unwatch(fd); // held for this thread by the main one
     const stream = new TcpStream(loop, fd, IGNORE, { address, port }, false);
-    stream.markKept(); // the previous process may still have it open
+    stream.markCheckpointed(); // the previous process may still have it open
     const isOfContainer = call && localEnd(loop, fd).port === this.#config.containerPort;
-    if (isOfContainer) calls.container.note(stream, call.to);
-    calls.redirected.note(stream, isOfContainer ? undefined : call?.to, call?.workload);
+    if (isOfContainer) calls.container.record(stream, call.to);
+    calls.redirected.record(stream, isOfContainer ? undefined : call?.to, call?.workload);
     return stream;
   }
 }

@@ -6,10 +6,10 @@ import { ThreadLogs } from "./thread-logs.ts";
 
 test("after a burst of 100, a thread writes a debug message 20 times a second and counts the rest", () => {
   const clock = new VirtualClock();
-  const told: FromThread[] = [];
+  const sent: FromThread[] = [];
   const { log } = new ThreadLogs("off", {
     loop: clock as unknown as Loop,
-    tell: (message) => told.push(message),
+    send: (message) => sent.push(message),
     fail() {},
   });
   const line = (message: string, suppressed?: number): FromThread => ({
@@ -18,14 +18,14 @@ test("after a burst of 100, a thread writes a debug message 20 times a second an
   });
   const write = (message: string): void => log.debug(message, { from: "a" });
   for (let i = 0; i < 100; i++) write("busy");
-  expect(told.splice(0)).toEqual(Array(100).fill(line("busy")));
+  expect(sent.splice(0)).toEqual(Array(100).fill(line("busy")));
   for (let i = 0; i < 100; i++) {
     clock.pass(10);
     write("busy");
   }
-  expect(told.splice(0)).toEqual(Array(20).fill(line("busy", 4)));
+  expect(sent.splice(0)).toEqual(Array(20).fill(line("busy", 4)));
   for (const message of ["busy", "rare"]) write(message);
   clock.pass(1_000);
   for (const message of ["busy", "busy"]) write(message);
-  expect(told).toEqual([line("rare"), line("busy", 1), line("busy")]);
+  expect(sent).toEqual([line("rare"), line("busy", 1), line("busy")]);
 });

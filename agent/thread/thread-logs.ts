@@ -1,7 +1,7 @@
 // A data thread's logs. The main thread writes them. The code of formats, filters and watches is loaded when one is needed.
 import type { Watch } from "../api/session/watches.ts";
 import type { Clock } from "../base/clock.ts";
-import { Budgets } from "../base/keyed-rate-limiter.ts";
+import { KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
 import type { Log, LogFields, LogLevel } from "../base/log.ts";
 import type { FromThread } from "../control/supervisor/thread-messages.ts";
 import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/logs/access-log.ts";
@@ -12,7 +12,7 @@ import type { Snapshot } from "../policy/snapshot.ts";
 
 interface ThreadLogsDeps {
   readonly loop: Loop;
-  tell(message: FromThread): void;
+  send(message: FromThread): void;
   /** Ends the thread. */
   fail(error: unknown): void;
 }
@@ -28,10 +28,10 @@ export class ThreadLogs {
 
   constructor(mode: AccessLogMode, deps: ThreadLogsDeps) {
     this.#deps = deps;
-    this.log = toldLog(deps.loop, deps.tell);
+    this.log = forwardingLog(deps.loop, deps.send);
     this.access = new AccessLog(
       { ...ACCESS_LOG_DEFAULTS, mode },
-      { write: (lines, dropped) => deps.tell({ type: "access", lines, dropped }) },
+      { write: (lines, dropped) => deps.send({ type: "access", lines, dropped }) },
     );
     this.recorder = new FlightRecorder(deps.loop);
     this.access.recorder = this.recorder;
@@ -45,29 +45,29 @@ export class ThreadLogs {
   }
 
   /** Calls `serve` once the snapshot's logs are in place, so that its first call is logged too. */
-  follow(snapshot: Snapshot, loadExports: () => Promise<OpenLogExport>, serve: () => void): void {
+  update(snapshot: Snapshot, loadExports: () => Promise<OpenLogExport>, serve: () => void): void {
     const rules = [snapshot.host, ...snapshot.workloads].flatMap(({ telemetry }) =>
       Object.values(telemetry?.accessLogs ?? {}).flat(),
     );
-    const follow = (outputs: AccessOutputs | undefined): void => {
-      outputs?.follow(snapshot, this.#openExport);
+    const update = (outputs: AccessOutputs | undefined): void => {
+      outputs?.update(snapshot, this.#openExport);
       serve();
     };
-    if (rules.length === 0) follow(this.#outputs);
+    if (rules.length === 0) update(this.#outputs);
     else if (this.#openExport !== undefined || rules.every(({ to }) => to.is !== "otlp"))
-      this.#withOutputs(follow);
+      this.#withOutputs(update);
     else
       loadExports()
         .then((open) => {
           this.#openExport = open;
-          this.#withOutputs(follow);
+          this.#withOutputs(update);
         })
         .catch(this.#deps.fail);
   }
 
-  read(turn: number, watch: Watch): void {
+  read(requestId: number, watch: Watch): void {
     this.#withOutputs((outputs) =>
-      this.#deps.tell({ type: "watch", turn, calls: outputs.read(watch) }),
+      this.#deps.send({ type: "watch", requestId, calls: outputs.read(watch) }),
     );
   }
 
@@ -76,13 +76,13 @@ export class ThreadLogs {
       use(this.#outputs);
       return;
     }
-    const { loop, tell, fail } = this.#deps;
+    const { loop, send, fail } = this.#deps;
     this.#loading ??= loop
       .waitFor(import("../observe/logs/access-outputs.ts"))
       .then(({ AccessOutputs }) => {
         this.#outputs = new AccessOutputs({
           ...{ accessLog: this.access, clock: loop, timers: loop.wheel },
-          write: (to, lines, dropped) => tell({ type: "access", to, lines, dropped }),
+          write: (to, lines, dropped) => send({ type: "access", to, lines, dropped }),
         });
         return this.#outputs;
       });
@@ -91,20 +91,20 @@ export class ThreadLogs {
 }
 
 /** Debug lines of one message and thread. Under load, each connection would otherwise cost several. */
-const DEBUG_LINES = { burst: 100, regainMs: 50 };
+const DEBUG_LINES = { burst: 100, refillMs: 50 };
 
-function toldLog(clock: Clock, tell: ThreadLogsDeps["tell"]): ThreadLogs["log"] {
+function forwardingLog(clock: Clock, send: ThreadLogsDeps["send"]): ThreadLogs["log"] {
   const line =
     (level: LogLevel) =>
     (message: string, fields?: LogFields): void =>
-      tell({ type: "log", level, message, fields });
-  const budgets = new Budgets(DEBUG_LINES, clock);
+      send({ type: "log", level, message, fields });
+  const limiter = new KeyedRateLimiter(DEBUG_LINES, clock);
   const suppressed = new Map<string, number>();
   return {
     ...{ isDebug: false, error: line("error"), warn: line("warn"), info: line("info") },
     debug(message, fields) {
       const before = suppressed.get(message);
-      if (budgets.take(message) > 0) suppressed.set(message, (before ?? 0) + 1);
+      if (limiter.take(message) > 0) suppressed.set(message, (before ?? 0) + 1);
       else {
         suppressed.delete(message);
         line("debug")(message, { ...fields, suppressed: before });

@@ -2,7 +2,7 @@
 import { MESH_PORT } from "../api/schema/constants.ts";
 import type { Random } from "../base/clock.ts";
 import { SharedSlots } from "../base/slots.ts";
-import type { HostNames } from "../control/host/resolver-watcher.ts";
+import type { HostDns } from "../control/host/resolver-watcher.ts";
 import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "../control/identity/gateway-secrets.ts";
 import {
   type AgentOptions,
@@ -12,8 +12,8 @@ import {
   INBOUND_PORT,
 } from "../control/state/options.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "../control/supervisor/thread-messages.ts";
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
-import { keptFor } from "../os/tcp/listener-names.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
+import { storedOfThread } from "../os/tcp/listener-names.ts";
 import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
 import { bucketMemory } from "../resilience/keyed-buckets.ts";
 
@@ -31,12 +31,12 @@ const SLOT_BYTES = (SLOTS + CALLER_SLOTS.count) * 4;
 /** Of the machine, and of the process before this one. */
 export interface ThreadFacts {
   readonly listensIpv6: boolean;
-  readonly names: HostNames;
+  readonly names: HostDns;
   readonly notifySocket: string | undefined;
-  readonly kept: readonly KeptDescriptor[];
+  readonly kept: readonly NamedDescriptor[];
 }
 
-export const namesConfig = ({ captured: _, ...names }: HostNames): ThreadNamesConfig => names;
+export const namesConfig = ({ captured: _, ...names }: HostDns): ThreadNamesConfig => names;
 
 export class ThreadSetup {
   readonly #options: AgentOptions;
@@ -57,16 +57,16 @@ export class ThreadSetup {
   }
 
   /** `grows`: the first thread serves alone at first, for the others too (agent/control/supervisor/autoscaler.ts). */
-  configOf(index: number, facts: ThreadFacts, grows: boolean): ThreadConfig {
-    const isOwn = !grows || index === 0;
+  configOf(index: number, facts: ThreadFacts, autoscales: boolean): ThreadConfig {
+    const isOwn = !autoscales || index === 0;
     const { listensIpv6, names, notifySocket, kept } = facts;
-    const { takesFaults, connectionsMax, http, drainTimeoutMs, accessLog, io, redirect, dns } =
+    const { allowsTestFaults, connectionsMax, http, drainTimeoutMs, accessLog, io, redirect, dns } =
       this.#options;
     return {
-      ...{ index, takesFaults, connectionsMax, http, drainTimeoutMs, accessLog },
+      ...{ index, allowsTestFaults, connectionsMax, http, drainTimeoutMs, accessLog },
       seed: this.#random.int32(),
       slots: this.#slotMemory,
-      held: new SharedArrayBuffer(SLOT_BYTES),
+      slotUsage: new SharedArrayBuffer(SLOT_BYTES),
       callerSlots: CALLER_SLOTS,
       beat: new SharedArrayBuffer(4),
       buckets: this.#buckets,
@@ -79,16 +79,16 @@ export class ThreadSetup {
       usesUring: io === "auto",
       resumesSessions: this.#options.tlsResumption === "auto",
       watchesHost: index === 0 && redirect !== "none",
-      holdsCalls: index === 0 && redirect !== "none",
+      checksConnects: index === 0 && redirect !== "none",
       isRedirected: redirect !== "none",
       dns: index === 0 && dns && redirect !== "none" ? { port: DNS_PORT } : undefined,
       ...namesConfig(names),
       notifySocket,
       opensListeners: isOwn,
-      hearsDatagrams: isOwn,
-      kept: grows ? (index === 0 ? kept : []) : keptFor(index, kept),
-      challengePlace: `${this.#options.stateDir}/${GIVEN_CHALLENGES}`,
-      credentialPlaces: [
+      receivesDatagrams: isOwn,
+      kept: autoscales ? (index === 0 ? kept : []) : storedOfThread(index, kept),
+      challengeDir: `${this.#options.stateDir}/${GIVEN_CHALLENGES}`,
+      credentialDirs: [
         "/etc/ironmesh/credentials",
         ...["credentials", GIVEN_CREDENTIALS].map((name) => `${this.#options.stateDir}/${name}`),
       ],

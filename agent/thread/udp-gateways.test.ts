@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createSocket, type Socket } from "node:dgram";
 import { once } from "node:events";
-import type { AskedDatagram } from "../base/net/datagrams.ts";
+import type { DirectDatagram } from "../base/net/datagrams.ts";
 import { Loop } from "../os/loop/loop.ts";
 import { ListenerStore } from "../os/tcp/listener-store.ts";
 import { gatewayPort } from "../policy/gateway-ports.ts";
@@ -12,12 +12,12 @@ let loop: Loop;
 let gateways: UdpGateways;
 let port: number;
 /** The data path's handler of datagrams. Default: an echo. */
-let take: (datagram: AskedDatagram) => void;
-const told: string[] = [];
+let take: (datagram: DirectDatagram) => void;
+const logged: string[] = [];
 const sockets: Socket[] = [];
-const echo = (datagram: AskedDatagram): void => {
+const echo = (datagram: DirectDatagram): void => {
   const { bytes, start, end } = datagram;
-  expect(datagram.answerer().send(bytes, start, end)).toBe(true);
+  expect(datagram.replySender().send(bytes, start, end)).toBe(true);
 };
 
 async function bound(address: string, at = 0): Promise<Socket> {
@@ -33,18 +33,18 @@ beforeEach(async () => {
   port = probe.address().port;
   await new Promise<void>((resolve) => probe.close(resolve));
   sockets.length = 0;
-  told.length = 0;
+  logged.length = 0;
   take = echo;
   loop = new Loop();
   await loop.start();
-  const tell = (message: string): void => void told.push(message);
+  const record = (message: string): void => void logged.push(message);
   gateways = new UdpGateways({
     loop,
-    store: new ListenerStore({ thread: 0, notifySocket: undefined, kept: [] }, loop),
-    log: { error: tell, warn: tell, info: tell, debug: tell },
+    store: new ListenerStore({ thread: 0, notifySocket: undefined, stored: [] }, loop),
+    log: { error: record, warn: record, info: record, debug: record },
     listensIpv6: true,
     take: (datagram) => take(datagram),
-    bug: (error) => void told.push(String(error)),
+    bug: (error) => void logged.push(String(error)),
   });
 });
 afterEach(() => {
@@ -55,12 +55,16 @@ afterEach(() => {
 });
 
 const serve = (...ports: readonly number[]): void =>
-  gateways.follow(
+  gateways.update(
     ports.map((one) => ({ workload: 0, at: gatewayPort(one, { is: "agent" }), routes: [] })),
   );
 
 /** `ADDRESS:PORT LENGTH` of the answer; undefined: there was none. */
-async function ask(address: string, length = 10, withinMs = 2_000): Promise<string | undefined> {
+async function request(
+  address: string,
+  length = 10,
+  withinMs = 2_000,
+): Promise<string | undefined> {
   const client = await bound(address.includes(":") ? "::1" : "127.0.0.1");
   client.send(Buffer.alloc(length, 7), port, address);
   return new Promise((resolve) => {
@@ -77,54 +81,54 @@ test("answers come from the very address that was asked, of either family and an
   serve(port);
   for (const address of ["127.0.0.1", "127.0.0.2", "127.77.0.1", "::1"])
     for (const length of [0, 1, 1_400, 9_000, 60_000])
-      expect(await ask(address, length)).toBe(`${address}:${port} ${length}`);
-  expect(told).toEqual([]);
+      expect(await request(address, length)).toBe(`${address}:${port} ${length}`);
+  expect(logged).toEqual([]);
 });
 
 test("an answer of other memory than the datagram's leaves as well", async () => {
-  take = (datagram) => void datagram.answerer().send(new Uint8Array(200).fill(7), 50, 150);
+  take = (datagram) => void datagram.replySender().send(new Uint8Array(200).fill(7), 50, 150);
   serve(port);
-  expect(await ask("127.0.0.2")).toBe(`127.0.0.2:${port} 100`);
+  expect(await request("127.0.0.2")).toBe(`127.0.0.2:${port} 100`);
 });
 
 test("a port that another program has is told once, and served when it is free", async () => {
   const other = await bound("0.0.0.0", port);
   serve(port);
-  expect(told).toEqual([expect.stringContaining(`cannot listen on 0.0.0.0:${port}: EADDRINUSE`)]);
-  expect(await ask("::1")).toBe(`::1:${port} 10`);
+  expect(logged).toEqual([expect.stringContaining(`cannot listen on 0.0.0.0:${port}: EADDRINUSE`)]);
+  expect(await request("::1")).toBe(`::1:${port} 10`);
   sockets.splice(sockets.indexOf(other), 1);
   other.close();
-  while (told.length < 2) await Bun.sleep(20);
-  expect(await ask("127.0.0.1")).toBe(`127.0.0.1:${port} 10`);
+  while (logged.length < 2) await Bun.sleep(20);
+  expect(await request("127.0.0.1")).toBe(`127.0.0.1:${port} 10`);
 });
 
 test("a successor hears what comes from now on, and answers under way still leave", async () => {
-  const answers: (() => void)[] = [];
+  const pendingReplies: (() => void)[] = [];
   take = (datagram) => {
-    const answerer = datagram.answerer();
-    answers.push(() => void answerer.send(new Uint8Array(10).fill(7), 0, 10));
+    const replier = datagram.replySender();
+    pendingReplies.push(() => void replier.send(new Uint8Array(10).fill(7), 0, 10));
   };
   serve(port);
-  const answer = ask("127.0.0.2");
-  while (answers.length === 0) await Bun.sleep(5);
-  gateways.giveAway();
-  answers[0]?.();
-  expect(await answer).toBe(`127.0.0.2:${port} 10`);
-  expect(await ask("127.0.0.1", 10, 100)).toBeUndefined();
-  expect(answers).toHaveLength(1);
+  const reply = request("127.0.0.2");
+  while (pendingReplies.length === 0) await Bun.sleep(5);
+  gateways.handOver();
+  pendingReplies[0]?.();
+  expect(await reply).toBe(`127.0.0.2:${port} 10`);
+  expect(await request("127.0.0.1", 10, 100)).toBeUndefined();
+  expect(pendingReplies).toHaveLength(1);
 });
 
 test("a port that no Gateway has any more is free, and late answers go nowhere", async () => {
   let late: (() => boolean) | undefined;
   take = (datagram) => {
-    const answerer = datagram.answerer();
-    late = () => answerer.send(new Uint8Array(1), 0, 1);
+    const replier = datagram.replySender();
+    late = () => replier.send(new Uint8Array(1), 0, 1);
   };
   serve(port);
-  const answer = ask("127.0.0.1", 10, 300);
+  const reply = request("127.0.0.1", 10, 300);
   while (late === undefined) await Bun.sleep(5);
   serve();
   expect(late()).toBe(false);
-  expect(await answer).toBeUndefined();
+  expect(await reply).toBeUndefined();
   await bound("0.0.0.0", port);
 });

@@ -1,39 +1,39 @@
 // UDP ports that this agent serves as a gateway, in one data thread. Clients keep their thread: the kernel spreads datagrams by both ends.
 
 import type { Log } from "../base/log.ts";
-import type { AskedDatagram } from "../base/net/datagrams.ts";
+import type { DirectDatagram } from "../base/net/datagrams.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import { openUdp, UdpListener } from "../os/udp/udp-listener.ts";
 import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
-import { EdgeListeners } from "./gateway-listeners.ts";
+import { GatewayListeners } from "./gateway-listeners.ts";
 
 export interface UdpGatewaysDeps {
   readonly loop: Loop;
   readonly store: ListenerStore;
   readonly log: Log;
   readonly listensIpv6: boolean;
-  take(datagram: AskedDatagram): void;
+  take(datagram: DirectDatagram): void;
   /** A bug of ours: that datagram is lost, the listener goes on. */
   bug(error: unknown): void;
 }
 
 export class UdpGateways {
   readonly #deps: UdpGatewaysDeps;
-  readonly #listeners: EdgeListeners<UdpListener>;
+  readonly #listeners: GatewayListeners<UdpListener>;
 
   constructor(deps: UdpGatewaysDeps) {
     const { loop, store, log } = deps;
     this.#deps = deps;
-    const onDatagram = (datagram: AskedDatagram): void => {
+    const onDatagram = (datagram: DirectDatagram): void => {
       try {
         deps.take(datagram);
       } catch (error) {
         deps.bug(error);
       }
     };
-    this.#listeners = new EdgeListeners({
+    this.#listeners = new GatewayListeners({
       ...{ loop, log },
       listen: ({ address = "0.0.0.0", port }) => {
         const fd = store.open({ datagramsOf: `gateway ${port}` }, address, port, openUdp);
@@ -42,20 +42,20 @@ export class UdpGateways {
     });
   }
 
-  follow(ports: readonly GatewayDatagrams[]): void {
+  update(ports: readonly GatewayDatagrams[]): void {
     const addresses = this.#deps.listensIpv6 ? ["0.0.0.0", "::"] : ["0.0.0.0"];
-    this.#listeners.follow(
+    this.#listeners.update(
       ports.flatMap(({ at }) => addresses.map((address) => ({ address, port: at.appPort }))),
     );
   }
 
-  get sockets(): readonly KeptDescriptor[] {
+  get sockets(): readonly NamedDescriptor[] {
     return this.#listeners.all.map(({ fd }) => this.#deps.store.describe(fd));
   }
 
   /** A successor reads from now on. Answers under way still leave here. */
-  giveAway(): void {
-    for (const listener of this.#listeners.stop()) listener.rest();
+  handOver(): void {
+    for (const listener of this.#listeners.stop()) listener.stopReading();
   }
   close(): void {
     for (const listener of this.#listeners.stop()) listener.close();

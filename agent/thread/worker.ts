@@ -5,11 +5,11 @@ import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
   MESH_ALPN_HTTP,
-  MESH_ALPN_LINK,
   MESH_ALPN_OPAQUE,
   MESH_ALPN_OPAQUE_FRAMED,
+  MESH_ALPN_OPAQUE_RESUMABLE,
   MESH_ALPN_STREAMS,
-  MESH_ALPN_STREAMS_LINKED,
+  MESH_ALPN_STREAMS_RESUMABLE,
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
@@ -21,7 +21,7 @@ import type {
   ThreadFault,
   ToThread,
 } from "../control/supervisor/thread-messages.ts";
-import { DecisionBook, type DecisionBookConfig } from "../observe/logs/denial-log.ts";
+import { DenialLog, type DenialLogConfig } from "../observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/metrics/series.ts";
 import { HostChanges } from "../os/host/host-changes.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
@@ -29,12 +29,12 @@ import { Loop } from "../os/loop/loop.ts";
 import { isLocalAddress } from "../os/netlink/route.ts";
 import { ownerOf } from "../os/netlink/socket-owner.ts";
 import { OsNetwork } from "../os/network.ts";
-import { belongings } from "../os/sys/ffi.ts";
+import { threadResources } from "../os/sys/ffi.ts";
 import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/sys/memory.ts";
 import { exportsKeys } from "../os/sys/runtime.ts";
 import { ownThreadId } from "../os/sys/thread-time.ts";
 import { webSocketKeys } from "../os/sys/websocket-keys.ts";
-import { keptBy, keptConnections, threadOf } from "../os/tcp/listener-names.ts";
+import { storedTcpListeners, storedToAdopt, threadOf } from "../os/tcp/listener-names.ts";
 import { ListenerStore } from "../os/tcp/listener-store.ts";
 import { AppDials } from "../os/tcp/transparent-dial.ts";
 import { type Acceptors, ThreadListeners, threadCalls } from "../os/thread-listeners.ts";
@@ -43,27 +43,27 @@ import { MeshTls } from "../os/tls/mesh-tls.ts";
 import { SnapshotAssembly, type SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { AppConnections } from "../protocol/http2/pools/app-connections.ts";
-import { TunnelDials } from "../protocol/http2/pools/hbone-dialer.ts";
+import { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "../protocol/http2/thread-state.ts";
-import { FarDials } from "../protocol/mesh/cross-network-dialer.ts";
-import { MeshStreams } from "../protocol/mesh/mux/pool.ts";
+import { CrossNetworkDialer } from "../protocol/mesh/cross-network-dialer.ts";
+import { MuxPool } from "../protocol/mesh/mux/pool.ts";
 import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
 import type { RelayMover } from "../proxy/handover/relay-mover.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
-import type { ThreadHeldCalls } from "./connect-check.ts";
-import { DatagramsWhenDeclared } from "./datagrams-when-declared.ts";
+import type { ThreadConnectCheck } from "./connect-check.ts";
 import { DemoPorts } from "./demo-ports.ts";
-import { startNames, type ThreadNames } from "./dns.ts";
-import { GatewaysWhenDeclared } from "./gateways-when-declared.ts";
-import { ThreadUpkeep } from "./heartbeats.ts";
+import { startDns, type ThreadDns } from "./dns.ts";
+import { HeartbeatSender } from "./heartbeats.ts";
+import { LazyDatagrams } from "./lazy-datagrams.ts";
+import { LazyGateways } from "./lazy-gateways.ts";
+import { LazyLookups } from "./lazy-lookups.ts";
+import { LazyTelemetry } from "./lazy-telemetry.ts";
 import { ListenerSets } from "./listener-sets.ts";
-import { LookupsWhenUsed } from "./lookups-when-used.ts";
-import { Sharing } from "./rebalance.ts";
-import { Moving } from "./relay-handover.ts";
-import { TelemetryWhenDeclared } from "./telemetry-when-declared.ts";
+import { Rebalancer } from "./rebalance.ts";
+import { RelayHandover } from "./relay-handover.ts";
 import { ThreadLogs } from "./thread-logs.ts";
 
 declare const self: {
@@ -71,7 +71,7 @@ declare const self: {
   postMessage(message: FromThread): void;
 };
 
-const tell = (message: FromThread): void => self.postMessage(message);
+const send = (message: FromThread): void => self.postMessage(message);
 
 function startThread(config: ThreadConfig): (message: ToThread) => void {
   const loop = new Loop({ usesUring: config.usesUring });
@@ -80,21 +80,21 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     : MESH_ALPNS.filter((one) => one !== MESH_ALPN_DATAGRAMS);
   const meshTls = new MeshTls(loop, alpns, config.resumesSessions ? undefined : 0);
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, (series) =>
-    tell({ type: "series", series }),
+    send({ type: "series", series }),
   );
-  tell({
+  send({
     type: "started",
     series: metrics.memory,
     descriptors: loop.descriptors,
-    belongings: belongings(),
+    resources: threadResources(),
     tid: ownThreadId(),
   });
-  const logs = new ThreadLogs(config.accessLog, { loop, tell, fail });
+  const logs = new ThreadLogs(config.accessLog, { loop, send, fail });
   const { log, access: accessLog } = logs;
   const bugs = metrics.counter("ironmesh_bugs_total");
   const bug = (error: unknown): void => {
     bugs.add();
-    tell({
+    send({
       type: "bug",
       message: error instanceof Error ? (error.stack ?? error.message) : String(error),
     });
@@ -105,30 +105,45 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     meshTls,
     new AppDials(loop, config.isRedirected),
     log,
-    config.credentialPlaces,
+    config.credentialDirs,
   );
-  const far = new FarDials({
+  const crossNetwork = new CrossNetworkDialer({
     network: sockets,
     clock: loop,
     timers: loop.wheel,
-    onLost: (host) => tell({ type: "host_lost", host }),
+    onLost: (host) => send({ type: "host_lost", host }),
   });
   const soon = (task: () => void): void => loop.again({ onReady: task });
   const calls = threadCalls(loop);
-  const moving = new Moving(config, { loop, network: far, calls, metrics, log, tell });
+  const handover = new RelayHandover(config, {
+    loop,
+    network: crossNetwork,
+    calls,
+    metrics,
+    log,
+    send,
+  });
   const opaque = new OpaqueStreams(
-    { alpn: MESH_ALPN_OPAQUE, framedAlpn: MESH_ALPN_OPAQUE_FRAMED, linkAlpn: MESH_ALPN_LINK },
     {
-      network: far,
-      links: moving.links,
+      alpn: MESH_ALPN_OPAQUE,
+      framedAlpn: MESH_ALPN_OPAQUE_FRAMED,
+      linkAlpn: MESH_ALPN_OPAQUE_RESUMABLE,
+    },
+    {
+      network: crossNetwork,
+      links: handover.links,
       timers: loop.wheel,
       soon,
       onCut: () => metrics.counter("ironmesh_mesh_opaque_cut_total").add(),
       onOldPeer: () => metrics.counter("ironmesh_mesh_old_wire_total").add(),
     },
   );
-  const streams = new MeshStreams(
-    { alpn: MESH_ALPN_HTTP, carrierAlpn: MESH_ALPN_STREAMS, linkedAlpn: MESH_ALPN_STREAMS_LINKED },
+  const streams = new MuxPool(
+    {
+      alpn: MESH_ALPN_HTTP,
+      sessionAlpn: MESH_ALPN_STREAMS,
+      linkedAlpn: MESH_ALPN_STREAMS_RESUMABLE,
+    },
     {
       network: opaque,
       timers: loop.wheel,
@@ -153,10 +168,10 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     bug,
     count: (reason) => metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
   });
-  const tunnels = new TunnelDials(streams, http2);
+  const tunnels = new HboneDialer(streams, http2);
   const network = new AppConnections(tunnels, http2);
-  const decisions = new DecisionBook(newBook(), { wallMs: () => loop.wallMs(), log });
-  const slots = new SharedSlots(config.slots, config.held);
+  const decisions = new DenialLog(newDenialLogConfig(), { wallMs: () => loop.wallMs(), log });
+  const slots = new SharedSlots(config.slots, config.slotUsage);
   const plane = new DataPlane(
     {
       ...DATA_PLANE_DEFAULTS,
@@ -183,31 +198,31 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       decisions,
       log,
       tokens: {
-        verify: (...asked) => loop.waitFor(verifySignature(...asked)),
+        verify: (...args) => loop.waitFor(verifySignature(...args)),
         onJudging: () => loop.yieldSoon(),
-        askKeys: (url) => tell({ type: "keys_wanted", url }),
+        requestKeys: (url) => send({ type: "keys_wanted", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
       userOf: (from, to) => ownerOf(loop, from, to),
-      useName: (name) => tell({ type: "name_used", name }),
-      challengeAnswer: (token) => readChallenge(config.challengePlace, token),
-      shedElsewhere: () => tell({ type: "shed" }),
+      useName: (name) => send({ type: "name_used", name }),
+      challengeResponse: (token) => readChallenge(config.challengeDir, token),
+      shedElsewhere: () => send({ type: "shed" }),
       bug,
     },
   );
-  const lookups = new LookupsWhenUsed(loop, network, config, {
+  const lookups = new LazyLookups(loop, network, config, {
     metrics,
     bug,
-    tell: (news) => tell({ type: "name_news", news }),
+    report: (event) => send({ type: "name_news", news: event }),
   });
   const { index, notifySocket } = config;
   const store = new ListenerStore(
-    { thread: index, notifySocket, kept: keptBy(index, config.kept) },
+    { thread: index, notifySocket, stored: storedToAdopt(index, config.kept) },
     loop,
   );
-  const datagrams = new DatagramsWhenDeclared(loop, store, config, plane, { fail, log });
-  const { listensIpv6, credentialPlaces } = config;
-  const mover = moving.begin(plane);
+  const datagrams = new LazyDatagrams(loop, store, config, plane, { fail, log });
+  const { listensIpv6, credentialDirs } = config;
+  const mover = handover.begin(plane);
   const acceptors: Acceptors = {
     acceptOutbound: (stream, original, workload) =>
       plane.acceptOutbound(stream, original, workload),
@@ -225,7 +240,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     refusedPeer: (reason, address, serverName) =>
       plane.handshakeRefused(reason, address, serverName),
     refused: (reason) => metrics.counter("ironmesh_mesh_refused_total", { reason }).add(),
-    proven: (isResumed) => {
+    onHandshake: (isResumed) => {
       metrics.counter("ironmesh_mesh_handshakes_total").add();
       if (isResumed) metrics.counter("ironmesh_mesh_resumed_total").add();
     },
@@ -242,26 +257,28 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     ...{ loop, notifySocket, log },
     open: (of) => ({
       listeners: new ThreadListeners(loop, of, meshTls, config, calls, acceptors),
-      gateways: new GatewaysWhenDeclared({
-        ...{ loop, store: of, plane, log, fail, listensIpv6, credentialPlaces },
+      gateways: new LazyGateways({
+        ...{ loop, store: of, plane, log, fail, listensIpv6, credentialDirs },
       }),
     }),
   });
   if (config.opensListeners) sets.begin(index, store);
   for (const set of new Set(config.kept.map(({ name }) => threadOf(name))))
-    if (set !== index) sets.take(set, keptConnections(set, config.kept));
-  const held = config.holdsCalls ? holdCalls(loop, plane, config.containerPort, bug) : undefined;
+    if (set !== index) sets.take(set, storedTcpListeners(set, config.kept));
+  const connectCheck = config.checksConnects
+    ? lazyConnectCheck(loop, plane, config.containerPort, bug)
+    : undefined;
   const { dns } = config;
-  const names = dns && startNames(loop, store, network, Object.assign(config, { dns }));
-  const telemetry = new TelemetryWhenDeclared(loop, plane);
+  const names = dns && startDns(loop, store, network, Object.assign(config, { dns }));
+  const telemetry = new LazyTelemetry(loop, plane);
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
   const drain = drainOf(
     plane,
     { loop, streams, opaque, meshTls, mover },
-    { sets, names, datagrams, held, telemetry, demoPorts },
+    { sets, names, datagrams, connectCheck, telemetry, demoPorts },
   );
-  const sharing = new Sharing({
-    ...{ loop, plane, streams, sets, calls, tell },
+  const rebalancer = new Rebalancer({
+    ...{ loop, plane, streams, sets, calls, send },
     end: () => drain.begin(),
     hasOthers: () => datagrams.accepted > 0 || meshTls.handshakes > 0 || !mover.isDrained,
   });
@@ -269,48 +286,48 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const beat = (): void => {
     pulse[0] = (pulse[0] as number) + 1;
   };
-  const upkeep = new ThreadUpkeep(
+  const heartbeatSender = new HeartbeatSender(
     loop,
     beat,
-    (news) => tell({ type: "heartbeat_news", news }),
+    (event) => send({ type: "heartbeat_news", news: event }),
     config.demo?.address,
   );
   const collectIfDue = collectWhileBusy(loop);
-  loop.onTurnEnd = () => {
+  loop.onIterationEnd = () => {
     beat();
     accessLog.flush();
-    sharing.look();
-    drain.look();
+    rebalancer.poll();
+    drain.poll();
     collectShortLived(loop);
     collectIfDue();
   };
-  if (config.watchesHost) new HostChanges(loop, () => tell({ type: "host_changed" }));
+  if (config.watchesHost) new HostChanges(loop, () => send({ type: "host_changed" }));
   const assembly = new SnapshotAssembly();
   const serve = (snapshot: Snapshot): void => {
     loop.events = Number.POSITIVE_INFINITY; // what came before it is garbage now
     plane.swap(snapshot);
-    telemetry.follow(snapshot);
+    telemetry.update(snapshot);
     if (plane.isReplaced) return; // its listeners are the successor's
-    names?.follow(namesOf(snapshot));
+    names?.update(namesOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
       port,
       workload: `${namespace}/${name}`,
     }));
-    held?.begin();
+    connectCheck?.begin();
     demoPorts?.open();
     const { epoch, version } = snapshot;
-    sets.follow(snapshot, workloads, () =>
-      datagrams.follow(snapshot, workloads, () => tell({ type: "serving", epoch, version })),
+    sets.update(snapshot, workloads, () =>
+      datagrams.update(snapshot, workloads, () => send({ type: "serving", epoch, version })),
     );
   };
   const logExports = () => telemetry.logExports();
   const take = (piece: SnapshotPiece): void => {
     const whole = assembly.add(piece);
-    if (whole === undefined) tell({ type: "taken" });
+    if (whole === undefined) send({ type: "taken" });
     else
-      logs.follow(whole, logExports, () => {
+      logs.update(whole, logExports, () => {
         serve(whole);
-        tell({ type: "taken" });
+        send({ type: "taken" });
       });
   };
   loop.start().catch(bug);
@@ -320,7 +337,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         const renewed = meshTls.setKeys(message.keys);
         streams.renewed(renewed);
         tunnels.renewed(renewed);
-        plane.renewed(renewed);
+        plane.onCertificatesRenewed(renewed);
         datagrams.renewed(renewed);
         if (!plane.isReplaced) sets.openMesh(message.keys);
         return;
@@ -342,33 +359,33 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         telemetry.exportMetric(message).catch(bug);
         return;
       case "look_up":
-        lookups.follow(message.names, message.dropped);
+        lookups.update(message.names, message.dropped);
         return;
       case "names":
-        plane.hearNames(message.names);
+        plane.onNamesResolved(message.names);
         return;
       case "issuer_keys":
-        plane.endUsers.hear(message.keys);
+        plane.endUsers.onKeys(message.keys);
         return;
       case "forgotten":
-        calls.container.remind(message.container);
+        calls.container.restore(message.container);
         return;
       case "whose_call": {
-        const { turn, call } = message;
-        tell({ type: "call_known", turn, known: calls.container.judge(call) });
+        const { requestId, call } = message;
+        send({ type: "call_known", requestId, known: calls.container.classify(call) });
         return;
       }
       case "call_known":
-        held?.heard(message.turn, message.known, message.threads);
+        connectCheck?.onReply(message.requestId, message.known, message.threads);
         return;
       case "containers":
-        plane.containers.hear(message.names);
+        plane.containers.update(message.names);
         return;
       case "host_names":
         Object.assign(config, message.names);
         return;
       case "heartbeats":
-        upkeep.sendHeartbeats(message.plan);
+        heartbeatSender.sendHeartbeats(message.plan);
         return;
       case "access_log":
         logs.setMode(message.mode);
@@ -377,23 +394,23 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         log.isDebug = message.isOn;
         return;
       case "watch":
-        logs.read(message.turn, message.watch);
+        logs.read(message.requestId, message.watch);
         return;
       case "recall": {
         const lines = logs.recorder.recall(message.recall, decisions);
         const calls = { earlier: [], lines, skipped: 0, isLogged: false };
-        tell({ type: "watch", turn: message.turn, calls });
+        send({ type: "watch", requestId: message.requestId, calls });
         return;
       }
       case "name_sockets":
-        sharing.pause();
-        tell({
+        rebalancer.pause();
+        send({
           type: "sockets",
           sockets: [...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])],
         });
         return;
       case "list_redirected":
-        tell({ type: "redirected_calls", calls: calls.redirected.list() });
+        send({ type: "redirected_calls", calls: calls.redirected.list() });
         return;
       case "hand_over":
         drain.handOver(message.limitMs);
@@ -410,24 +427,24 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "claimed":
       case "dropped":
       case "lost":
-        moving.take(message);
+        handover.handle(message);
         return;
       case "end":
-        names?.giveAway();
-        tell({ type: "ended" });
+        names?.handOver();
+        send({ type: "ended" });
         return;
       case "decision": {
-        const { turn, id } = message;
-        tell({ type: "decision", turn, found: decisions.find(id) });
+        const { requestId, id } = message;
+        send({ type: "decision", requestId, found: decisions.find(id) });
         return;
       }
       case "fault":
-        if (config.takesFaults) suffer(loop, message.fault);
+        if (config.allowsTestFaults) injectFault(loop, message.fault);
         return;
       case "start": // told once, before all others
         return;
       default:
-        sharing.take(message);
+        rebalancer.handle(message);
     }
   };
 }
@@ -453,25 +470,27 @@ async function verifySignature(token: string, algorithm: string, key: PublicKey)
 }
 
 /** See worker-held-calls.ts. */
-function holdCalls(
+function lazyConnectCheck(
   loop: Loop,
   plane: DataPlane,
   containerPort: number,
   bug: (error: unknown) => void,
 ) {
-  let begun: Promise<ThreadHeldCalls> | undefined;
+  let begun: Promise<ThreadConnectCheck> | undefined;
   return {
     begin(): void {
-      begun ??= loop.waitFor(import("./connect-check.ts")).then(({ startHeldCalls }) =>
-        startHeldCalls(loop, plane, containerPort, {
-          onSent: (container) => tell({ type: "forgotten", container }),
-          ask: (turn, call) => tell({ type: "whose_call", turn, call }),
-        }),
-      );
+      begun ??= loop
+        .waitFor(import("./connect-check.ts"))
+        .then(({ startConnectCheck: startHeldCalls }) =>
+          startHeldCalls(loop, plane, containerPort, {
+            onSent: (container) => send({ type: "forgotten", container }),
+            queryThreads: (requestId, call) => send({ type: "whose_call", requestId, call }),
+          }),
+        );
       begun.catch(bug);
     },
-    heard(...answer: Parameters<ThreadHeldCalls["heard"]>): void {
-      begun?.then((calls) => calls.heard(...answer)).catch(bug);
+    onReply(...reply: Parameters<ThreadConnectCheck["onReply"]>): void {
+      begun?.then((calls) => calls.onReply(...reply)).catch(bug);
     },
     close(): void {
       begun?.then((calls) => calls.close()).catch(bug);
@@ -480,33 +499,33 @@ function holdCalls(
 }
 
 /** A thread that replaces another makes no id a second time. */
-function newBook(): DecisionBookConfig {
+function newDenialLogConfig(): DenialLogConfig {
   const [nonce = 0, hashSeed = 0] = crypto.getRandomValues(new Uint32Array(2));
   return { nonce, hashSeed };
 }
 
 /** What a test asked for. */
-function suffer(loop: Loop, fault: ThreadFault): void {
+function injectFault(loop: Loop, fault: ThreadFault): void {
   if (fault === "throw") throw new Error("a test made this thread throw");
   if (fault === "toil") {
-    toil(loop, loop.nowMs() + TOILS_FOR_MS);
+    busyLoop(loop, loop.nowMs() + BUSY_FOR_MS);
     return;
   }
   for (;;);
 }
 
-const TOILS_FOR_MS = 2_000;
-const TOIL_MS = 20;
+const BUSY_FOR_MS = 2_000;
+const BUSY_SLICE_MS = 20;
 /** Keeps the thread busy, and lets it serve its events in between. A timer would leave it idle for a third of the time. */
-function toil(loop: Loop, untilMs: number): void {
-  const pauseAt = performance.now() + TOIL_MS;
+function busyLoop(loop: Loop, untilMs: number): void {
+  const pauseAt = performance.now() + BUSY_SLICE_MS;
   while (performance.now() < pauseAt);
-  if (loop.nowMs() < untilMs) loop.again({ onReady: () => toil(loop, untilMs) });
+  if (loop.nowMs() < untilMs) loop.again({ onReady: () => busyLoop(loop, untilMs) });
 }
 
 interface Wire {
   readonly loop: Loop;
-  readonly streams: MeshStreams;
+  readonly streams: MuxPool;
   readonly opaque: OpaqueStreams;
   readonly meshTls: MeshTls;
   readonly mover: RelayMover;
@@ -520,55 +539,56 @@ function drainOf(
     sets,
     names,
     datagrams,
-    held,
+    connectCheck,
     telemetry,
     demoPorts,
   }: {
     readonly sets: ListenerSets;
-    readonly names: ThreadNames | undefined;
-    readonly datagrams: DatagramsWhenDeclared;
-    readonly telemetry: TelemetryWhenDeclared;
+    readonly names: ThreadDns | undefined;
+    readonly datagrams: LazyDatagrams;
+    readonly telemetry: LazyTelemetry;
     readonly demoPorts: DemoPorts | undefined;
-    readonly held: { close(): void } | undefined;
+    readonly connectCheck: { close(): void } | undefined;
   },
 ) {
   let state: "serving" | "draining" | "drained" = "serving";
   return {
     begin(sparesMovable = false): void {
       state = "draining";
-      held?.close();
+      connectCheck?.close();
       demoPorts?.close();
       streams.drain(); // first: what their peers were asked to end is theirs to end
       plane.drain(sparesMovable);
       sets.close();
       datagrams.close();
-      if (sparesMovable) mover.whenOnlyMovable(() => tell({ type: "only_movable" }));
+      if (sparesMovable) mover.whenOnlyMovable(() => send({ type: "only_movable" }));
     },
     handOver(limitMs: number): void {
       state = "draining";
-      held?.close();
+      connectCheck?.close();
       demoPorts?.close();
       plane.handOver(limitMs);
       streams.drain();
-      sets.giveAway();
+      sets.handOver();
       datagrams.handOver();
-      names?.giveAway();
+      names?.handOver();
     },
-    look(): void {
+    poll(): void {
       if (state !== "draining" || !telemetry.finish() || plane.openConnections > 0) return;
-      if (loop.leftovers > 0 || !streams.isDrained || !opaque.isDrained || !mover.isDrained) return;
+      if (loop.lingeringStreams > 0 || !streams.isDrained || !opaque.isDrained || !mover.isDrained)
+        return;
       if (meshTls.handshakes > 0 && !streams.hasWaited) return;
       state = "drained";
-      tell({ type: "drained", belongings: belongings() });
+      send({ type: "drained", resources: threadResources() });
     },
   };
 }
 
-let react: ((message: ToThread) => void) | undefined;
+let handleMessage: ((message: ToThread) => void) | undefined;
 self.onmessage = ({ data }) => {
   try {
-    if (data.type === "start") react = startThread(data.config);
-    else react?.(data);
+    if (data.type === "start") handleMessage = startThread(data.config);
+    else handleMessage?.(data);
   } catch (error) {
     fail(error);
   }
@@ -577,6 +597,6 @@ self.onmessage = ({ data }) => {
 /** It cannot go on; another in its place could, unless a port is taken. */
 function fail(error: unknown): void {
   if (!(error instanceof CannotListen)) throw error;
-  react = undefined;
-  tell({ type: "unable", reason: error.message });
+  handleMessage = undefined;
+  send({ type: "unable", reason: error.message });
 }

@@ -18,15 +18,18 @@ test("--yes grants an account that another host holds only if the operator names
     grants: async () => ({ hosts: [{ host: "old", serviceAccounts: ["default/vault"] }] }),
     startStep: () => Promise.reject(new Error("the step begins")),
   } as unknown as ServerClient;
-  const said: string[] = [];
-  const terminal = { out() {}, err: (line: string) => said.push(line) } as unknown as Terminal;
+  const errorLines: string[] = [];
+  const terminal = {
+    out() {},
+    err: (line: string) => errorLines.push(line),
+  } as unknown as Terminal;
   const apply = (...sharedAccounts: readonly string[]) =>
     applySteps(client, terminal, {
       ...{ files: [], isDryRun: false, isApproved: true, sharedAccounts },
       ...{ withinMs: 60_000, watchMs: 1_000, ignoresTraffic: false },
     });
   await expect(apply("other")).rejects.toThrow("--yes does not grant accounts");
-  expect(said).toEqual([
+  expect(errorLines).toEqual([
     "warning: new would get the account default/vault, which is used by host old",
   ]);
   await expect(apply("vault")).rejects.toThrow("the step begins");

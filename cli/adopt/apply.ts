@@ -14,11 +14,11 @@ import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
 import type { ServerClient } from "../client/server-client.ts";
-import { readValidFiles, tellProblems } from "../commands/resource-files.ts";
+import { printProblems, readValidFiles } from "../commands/resource-files.ts";
 import { editedSince } from "./content.ts";
 import { planSteps, type Timing } from "./plan.ts";
 
-const LOOK_EVERY_MS = 400;
+const POLL_INTERVAL_MS = 400;
 /** After the step's deadline, the server is asked for this much longer. */
 const GRACE_MS = 90_000;
 
@@ -52,7 +52,8 @@ export async function applySteps(
   for (const [i, step] of steps.entries()) terminal.out(`${i + 1}. ${planText(step)}`);
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun) return;
-  if (files.length === 0) await (isApproved ? refuseShared(shared, sharedAccounts) : askApproval());
+  if (files.length === 0)
+    await (isApproved ? refuseShared(shared, sharedAccounts) : promptForApproval());
   terminal.err(
     `A step is undone within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt --confirm\` or \`--undo\` decides sooner.`,
   );
@@ -65,7 +66,7 @@ export async function applySteps(
       );
     const started = await client.startStep(step);
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
-    const ended = await follow(client, terminal, started);
+    const ended = await awaitStep(client, terminal, started);
     if (ended.phase === "undone")
       throw new CommandFailure(
         `${ended.title} was undone: ${ended.notes.join("; ")}`,
@@ -87,7 +88,7 @@ async function proposed(
       "run `meshctl adopt --observe` on joined hosts while their services are called",
     );
   const { resources, problems } = readResources(yaml, "the proposal");
-  await tellProblems(problems, terminal);
+  await printProblems(problems, terminal);
   if (problems.some(({ severity }) => severity === "error"))
     throw new CommandFailure(
       "the proposal has errors",
@@ -129,22 +130,22 @@ function planText(step: StepRequest): string {
 }
 
 /** Hosts wrote the observations, and a hostile host could claim any user's name. So a person reads the grants first. */
-async function askApproval(): Promise<void> {
+async function promptForApproval(): Promise<void> {
   if (process.stdin.isTTY !== true)
     throw usage(
       "nothing was changed: these steps need your approval",
       "add --yes; if you distrust a host, read `meshctl adopt > mesh.yaml` and apply that with -f",
     );
   const lines = createInterface({ input: process.stdin, output: process.stderr });
-  const answer = await lines.question(
+  const response = await lines.question(
     "Callers that were not observed will be refused. Apply? [y/N] ",
   );
   lines.close();
-  if (!/^y(es)?$/i.test(answer.trim())) throw new CommandFailure("nothing was changed");
+  if (!/^y(es)?$/i.test(response.trim())) throw new CommandFailure("nothing was changed");
 }
 
 /** Prints the notes of a step until it has ended. A server that restarts meanwhile is waited for. */
-async function follow(
+async function awaitStep(
   client: ServerClient,
   terminal: Terminal,
   started: StepView,
@@ -152,22 +153,22 @@ async function follow(
   // Each answer renews it, because this machine's clock may jump.
   const deadlineOf = ({ leftMs }: StepView): number => terminal.nowMs() + leftMs + GRACE_MS;
   let untilMs = deadlineOf(started);
-  let shown = 0;
-  for (let step = started; ; await terminal.sleep(LOOK_EVERY_MS)) {
-    const answer = await client.steps().catch((error: unknown) => {
+  let printed = 0;
+  for (let step = started; ; await terminal.sleep(POLL_INTERVAL_MS)) {
+    const response = await client.steps().catch((error: unknown) => {
       if (terminal.nowMs() > untilMs || !(error instanceof CommandFailure)) throw error;
     });
-    const found = answer?.steps.find(({ id }) => id === started.id);
+    const found = response?.steps.find(({ id }) => id === started.id);
     if (found !== undefined && found.leftMs !== step.leftMs) untilMs = deadlineOf(found);
-    if (answer !== undefined && (found === undefined || terminal.nowMs() > untilMs))
+    if (response !== undefined && (found === undefined || terminal.nowMs() > untilMs))
       throw new CommandFailure(
         `the outcome of ${started.title} is unknown`,
         "`meshctl audit` shows it; run this command again to resume",
       );
     step = found ?? step;
     if (step.phase === "undone") return step;
-    for (const note of step.notes.slice(shown)) terminal.out(`  ${note}`);
-    shown = step.notes.length;
+    for (const note of step.notes.slice(printed)) terminal.out(`  ${note}`);
+    printed = step.notes.length;
     if (step.phase === "kept") return step;
   }
 }
@@ -185,7 +186,7 @@ export async function decideStep(
       "`meshctl adopt --status` shows how the last steps ended",
     );
   const decided = await client.decideStep(pending.id, action);
-  const { title, phase, notes } = await follow(client, terminal, decided);
+  const { title, phase, notes } = await awaitStep(client, terminal, decided);
   if (action === "confirm" && phase === "undone")
     throw new CommandFailure(`${title} was undone: ${notes.join("; ")}`);
   terminal.out(`${title}: ${phase}`);

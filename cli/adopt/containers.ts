@@ -1,7 +1,7 @@
 // Containers during a watch. The kernel counts by address, and Docker or podman give the names.
 import type { Listener, Observation } from "../../agent/api/operator/observation.ts";
 import type { ContainersLine } from "../../agent/base/net/containers-line.ts";
-import type { Counted, Tallied } from "./counters.ts";
+import type { CallCounts, Counted } from "./counters.ts";
 
 export class Containers {
   readonly #watch: (address: string) => void;
@@ -14,7 +14,7 @@ export class Containers {
   }
 
   /** `line`: as `meshctl containers` writes it. */
-  hear(line: string): void {
+  onLine(line: string): void {
     for (const [name, address] of (JSON.parse(line) as ContainersLine).containers) {
       if (!this.#names.has(address)) this.#watch(address);
       this.#names.set(address, (this.#names.get(address) ?? new Set()).add(name));
@@ -37,7 +37,7 @@ export class Containers {
   /** Published ports with their callers, and the containers' own calls. */
   callsIn({ published, ofContainers }: Counted): {
     readonly listeners: readonly Listener[];
-    readonly received: Tallied["received"];
+    readonly received: CallCounts["received"];
     readonly opened: Observation["opened"];
   } {
     const listeners = new Map<string, Listener>();

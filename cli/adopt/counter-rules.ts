@@ -83,10 +83,10 @@ const withData = (words: number): string => `tcp doff ${words} @th,${words * 32}
 function arrivingRules(family: Family): readonly string[] {
   const { digit, ip } = family;
   const key = `${ip} saddr . tcp sport . tcp dport`;
-  const fromBox = `${ip} saddr @boxes${digit}`;
+  const fromContainer = `${ip} saddr @boxes${digit}`;
   return [
-    `${fromBox} ${SYN} ${count("boxout", family)}`,
-    `${fromBox} udp dport < ${EPHEMERAL_FIRST} ${count("boxout", family)}`,
+    `${fromContainer} ${SYN} ${count("boxout", family)}`,
+    `${fromContainer} udp dport < ${EPHEMERAL_FIRST} ${count("boxout", family)}`,
     `${SYN} fib daddr type local add @fresh${digit} { ${key} };`,
     ...HEADER_WORDS.map(
       (words) =>
@@ -131,12 +131,12 @@ export const publishedText = (table: string): string =>
 
 function publishedRules(family: Family): readonly string[] {
   const { digit, ip } = family;
-  const toBox = `${ip} daddr @boxes${digit} ct status dnat ct direction original`;
-  const fromBox = `${ip} saddr @boxes${digit} ct direction original`;
+  const toContainer = `${ip} daddr @boxes${digit} ct status dnat ct direction original`;
+  const fromContainer = `${ip} saddr @boxes${digit} ct direction original`;
   return [
-    `${toBox} ${SYN} ${count("boxin", family)}`,
-    `${toBox} meta l4proto udp ${count("boxin", family)}`,
-    `${toBox} meta l4proto tcp ${count("heldin", family)}`,
-    `${fromBox} meta l4proto tcp ${count("heldout", family)}`,
+    `${toContainer} ${SYN} ${count("boxin", family)}`,
+    `${toContainer} meta l4proto udp ${count("boxin", family)}`,
+    `${toContainer} meta l4proto tcp ${count("heldin", family)}`,
+    `${fromContainer} meta l4proto tcp ${count("heldout", family)}`,
   ];
 }

@@ -13,7 +13,7 @@ const TABLE = `ironmesh_observed_${process.pid}`;
 type Protocol = "tcp" | "udp";
 const UDP: Protocol = "udp";
 
-export interface Tallied {
+export interface CallCounts {
   readonly received: readonly {
     readonly from: string;
     readonly protocol: Protocol;
@@ -31,7 +31,7 @@ export interface Tallied {
 }
 
 /** A call to or from a container. */
-export interface Crossing {
+export interface ContainerCall {
   readonly from: string;
   readonly to: string;
   readonly protocol: Protocol;
@@ -40,31 +40,31 @@ export interface Crossing {
   readonly count: number;
 }
 
-export interface Counted extends Tallied {
+export interface Counted extends CallCounts {
   readonly openings: readonly {
     readonly port: number;
     readonly opening: Opening;
     readonly count: number;
   }[];
   /** `to` is a container's address. */
-  readonly published: readonly Crossing[];
+  readonly published: readonly ContainerCall[];
   /** `from` is a container's address. */
-  readonly ofContainers: readonly Crossing[];
+  readonly ofContainers: readonly ContainerCall[];
 }
 
-const ANSWERS_WITHIN_MS = 10_000;
+const NFT_TIMEOUT_MS = 10_000;
 const RETRY_WITHIN_MS = 120_000;
 
-export class Tally {
+export class TrafficCounters {
   readonly #owner: ChildProcess;
-  #said = "";
+  #stderr = "";
   #udp = "";
   #hasContainers = false;
 
   private constructor(owner: ChildProcess) {
     this.#owner = owner;
     const note = (text: string): void => {
-      this.#said = (this.#said + text).slice(-2_000);
+      this.#stderr = (this.#stderr + text).slice(-2_000);
     };
     owner.stderr?.setEncoding("utf8").on("data", note);
     owner.on("error", ({ message }) => note(message));
@@ -72,28 +72,30 @@ export class Tally {
   }
 
   /** Resolves when calls are counted. Rejects where this kernel, or its nft, cannot. */
-  static async start(): Promise<Tally> {
+  static async start(): Promise<TrafficCounters> {
     const PATH = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin`;
     const env = { ...process.env, PATH };
     // Ctrl-C and service managers signal all that runs here; this one ends with its input, after the last question.
     const command = ["-c", "trap '' INT TERM; exec nft -i"];
-    const tally = new Tally(spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env }));
-    tally.#tell(tableText(TABLE));
-    for (let waited = 0; (await tally.#list()) === undefined; waited += 50) {
-      const hasFailed = waited >= ANSWERS_WITHIN_MS || tally.#said !== "";
+    const counters = new TrafficCounters(
+      spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env }),
+    );
+    counters.#send(tableText(TABLE));
+    for (let waited = 0; (await counters.#list()) === undefined; waited += 50) {
+      const hasFailed = waited >= NFT_TIMEOUT_MS || counters.#stderr !== "";
       await new Promise((resolve) => setTimeout(resolve, 50)); // the rest of what it says comes, too
       if (!hasFailed) continue;
-      tally.stop();
-      const [first = "nft does not answer"] = tally.#said.trim().split("\n");
+      counters.stop();
+      const [first = "nft does not answer"] = counters.#stderr.trim().split("\n");
       throw new CommandFailure(
         `calls cannot be counted on this host: ${first}`,
         "it takes nft 1.0 and Linux 5.12; nothing was changed",
       );
     }
-    return tally;
+    return counters;
   }
 
-  #tell(line: string): void {
+  #send(line: string): void {
     this.#owner.stdin?.write(`${line}\n`);
   }
 
@@ -102,22 +104,22 @@ export class Tally {
     const text = [...new Set(ports)].sort((a, b) => a - b).join(", ");
     if (text === this.#udp) return;
     this.#udp = text;
-    this.#tell(`flush set inet ${TABLE} datagrams`);
-    if (text !== "") this.#tell(`add element inet ${TABLE} datagrams { ${text} }`);
+    this.#send(`flush set inet ${TABLE} datagrams`);
+    if (text !== "") this.#send(`add element inet ${TABLE} datagrams { ${text} }`);
   }
 
   /** Calls to and from this container are counted from now on. */
   watchContainer(address: string): void {
-    if (!this.#hasContainers) this.#tell(publishedText(TABLE));
+    if (!this.#hasContainers) this.#send(publishedText(TABLE));
     this.#hasContainers = true;
-    this.#tell(`add element inet ${TABLE} boxes${address.includes(":") ? 6 : 4} { ${address} }`);
+    this.#send(`add element inet ${TABLE} boxes${address.includes(":") ? 6 : 4} { ${address} }`);
   }
 
   read(): Promise<Counted> {
-    return readTally((withinMs) => this.#list(withinMs));
+    return readCounters((withinMs) => this.#list(withinMs));
   }
 
-  async #list(withinMs = ANSWERS_WITHIN_MS): Promise<string | undefined> {
+  async #list(withinMs = NFT_TIMEOUT_MS): Promise<string | undefined> {
     const { code, stdout } = await runProgram(["nft", "list", "table", "inet", TABLE], withinMs);
     return code === 0 ? stdout : undefined;
   }
@@ -128,11 +130,11 @@ export class Tally {
 }
 
 /** Lists again after a failure: Ctrl-C ends a running nft too, and a busy host may need longer. */
-export async function readTally(
+export async function readCounters(
   list: (withinMs: number) => Promise<string | undefined>,
 ): Promise<Counted> {
   let reason = "";
-  for (const withinMs of [ANSWERS_WITHIN_MS, RETRY_WITHIN_MS]) {
+  for (const withinMs of [NFT_TIMEOUT_MS, RETRY_WITHIN_MS]) {
     const text = await list(withinMs);
     const listed = parseListing(text ?? "");
     if (listed.ok && listed.value[0] !== undefined) return countedIn(listed.value[0]);
@@ -145,8 +147,11 @@ const protocolOf = (word: string | undefined): Protocol =>
   word === "udp" || word === "17" ? "udp" : "tcp";
 
 /** `held` counts packets, so each of them counts as one call, and only if no first packet was seen. */
-function withHeld(begun: readonly Crossing[], held: readonly Crossing[]): readonly Crossing[] {
-  const all = [...held.map((one) => ({ ...one, count: 1 })), ...begun];
+function withEstablished(
+  begun: readonly ContainerCall[],
+  established: readonly ContainerCall[],
+): readonly ContainerCall[] {
+  const all = [...established.map((one) => ({ ...one, count: 1 })), ...begun];
   return [
     ...new Map(
       all.map((one) => [`${one.from} ${one.to} ${one.protocol} ${one.port}`, one]),
@@ -164,7 +169,7 @@ function countedIn({ sets }: ListedTable): Counted {
     elements(set).map(({ key: [uid, to, port], count }) => ({
       ...{ uid: Number(uid), to: String(to), port: Number(port), count },
     }));
-  const crossing = (set: string): readonly Crossing[] =>
+  const containerCalls = (set: string): readonly ContainerCall[] =>
     elements(set).map(({ key: [from, to, protocol, port], count }) => ({
       ...{ from: String(from), to: String(to), port: Number(port), count },
       protocol: protocolOf(protocol),
@@ -181,7 +186,7 @@ function countedIn({ sets }: ListedTable): Counted {
         count,
       })),
     ),
-    published: withHeld(crossing("boxin"), crossing("heldin")),
-    ofContainers: withHeld(crossing("boxout"), crossing("heldout")),
+    published: withEstablished(containerCalls("boxin"), containerCalls("heldin")),
+    ofContainers: withEstablished(containerCalls("boxout"), containerCalls("heldout")),
   };
 }

@@ -1,7 +1,7 @@
 // Connections that were there before the kernel began to count: replication and pools of databases hold theirs for weeks, and need them again.
 import { addressOf } from "../check/reading/sockets.ts";
 import { readText } from "../host/text.ts";
-import type { Tallied } from "./counters.ts";
+import type { CallCounts } from "./counters.ts";
 
 const ESTABLISHED = "01";
 /** A dual-stack socket shows an IPv4 peer behind this prefix (::ffff:0:0/96). */
@@ -10,17 +10,17 @@ const ROW =
   /^ *[0-9]+: [0-9A-F]+:([0-9A-F]{4}) ([0-9A-F]+):([0-9A-F]{4}) ([0-9A-F]{2}) \S+ \S+ \S+ +([0-9]+) /gm;
 
 /** `isServed`: a program of this host listens on that port. */
-export function readStanding(isServed: (port: number) => boolean): Tallied {
-  return standingIn(
+export function readEstablished(isServed: (port: number) => boolean): CallCounts {
+  return establishedIn(
     ["tcp", "tcp6"].map((table) => readText(`/proc/net/${table}`) ?? "").join("\n"),
     isServed,
   );
 }
 
 /** `text`: as /proc/net/tcp has it (proc_net(5)). */
-export function standingIn(text: string, isServed: (port: number) => boolean): Tallied {
-  const received: Tallied["received"][number][] = [];
-  const opened: Tallied["opened"][number][] = [];
+export function establishedIn(text: string, isServed: (port: number) => boolean): CallCounts {
+  const received: CallCounts["received"][number][] = [];
+  const opened: CallCounts["opened"][number][] = [];
   for (const [, local = "", peer = "", remote = "", state, uid] of text.matchAll(ROW)) {
     if (state !== ESTABLISHED) continue;
     const address = addressOf(peer.replace(MAPPED, ""));
@@ -33,7 +33,7 @@ export function standingIn(text: string, isServed: (port: number) => boolean): T
 }
 
 /** What was counted, and once what stood before. */
-export function withStanding(counted: Tallied, before: Tallied): Tallied {
+export function withEstablished(counted: CallCounts, before: CallCounts): CallCounts {
   const merge = <Call extends { readonly count: number }>(
     calls: readonly Call[],
     older: readonly Call[],

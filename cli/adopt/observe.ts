@@ -11,15 +11,15 @@ import { readText } from "../host/text.ts";
 import { run } from "../service/system.ts";
 import type { Containers } from "./containers.ts";
 import { EPHEMERAL_FIRST } from "./counter-rules.ts";
-import type { Counted, Tallied, Tally } from "./counters.ts";
-import { readStanding, withStanding } from "./established.ts";
+import type { CallCounts, Counted, TrafficCounters } from "./counters.ts";
+import { readEstablished, withEstablished } from "./established.ts";
 
 /** A look takes some 10 ms on a host with 300 processes; where it takes longer, there are fewer. */
-const LOOK_EVERY_MS = 5_000;
+const POLL_INTERVAL_MS = 5_000;
 const SHARE_OF_TIME = 0.02;
 
 export interface ObserveDeps {
-  readonly tally: Tally;
+  readonly counters: TrafficCounters;
   readonly containers: Containers;
   nowMs(): number;
   /** Resolves sooner when the watch is to end. */
@@ -28,10 +28,10 @@ export interface ObserveDeps {
   /** Ports of this host's apps that Workloads have, as `tcp 8080`. */
   declared(): Promise<ReadonlySet<string>>;
   /** What was seen so far, after each look. */
-  keep(seen: Observation): void;
+  onProgress(seen: Observation): void;
 }
 
-export interface Watching {
+export interface ObserveConfig {
   readonly host: string;
   readonly forMs: number;
   /** The agent's own ports and calls need no policy, whatever its executable is named. Undefined: the host has not joined. */
@@ -39,30 +39,34 @@ export interface Watching {
 }
 
 export async function observe(
-  { host, forMs, agentUid }: Watching,
-  { tally, containers, nowMs, sleep, isOver, declared, keep }: ObserveDeps,
+  { host, forMs, agentUid }: ObserveConfig,
+  { counters, containers, nowMs, sleep, isOver, declared, onProgress }: ObserveDeps,
 ): Promise<Observation> {
   const fromMs = nowMs();
   const names = new UserNames();
   const listeners = new Map<string, Listener>();
-  let standing: Tallied | undefined;
+  let established: CallCounts | undefined;
   for (;;) {
-    const lookedMs = nowMs();
+    const polledMs = nowMs();
     const processes = readProcesses();
     const listening = readListening(processes.map(({ pid }) => pid));
     const found = gather(listening.filter(isServing), processes, names);
     for (const one of found.filter(({ uid }) => uid !== agentUid))
       listeners.set(`${one.protocol} ${one.port} ${one.uid}`, one);
-    const counted = await tally.read();
-    const boxed = containers.callsIn(counted);
-    const all = described([...boxed.listeners, ...listeners.values()], counted, await declared());
-    tally.watchDatagrams(all.filter((one) => one.protocol === "udp").map((one) => one.port));
-    standing ??= readStanding((port) =>
+    const counted = await counters.read();
+    const ofContainers = containers.callsIn(counted);
+    const all = described(
+      [...ofContainers.listeners, ...listeners.values()],
+      counted,
+      await declared(),
+    );
+    counters.watchDatagrams(all.filter((one) => one.protocol === "udp").map((one) => one.port));
+    established ??= readEstablished((port) =>
       all.some((one) => one.protocol === "tcp" && one.port === port),
     );
-    const { received, opened } = withStanding(counted, standing);
+    const { received, opened } = withEstablished(counted, established);
     const calls = {
-      received: [...received, ...boxed.received],
+      received: [...received, ...ofContainers.received],
       opened: opened.filter(({ uid }) => uid !== agentUid),
     };
     const among = callsAmong(calls, all, names);
@@ -78,11 +82,11 @@ export async function observe(
       containers: containers.known,
       listeners: all,
       received: among.received,
-      opened: [...among.opened, ...boxed.opened],
+      opened: [...among.opened, ...ofContainers.opened],
     };
-    keep(seen);
+    onProgress(seen);
     if (isLast) return seen;
-    const restMs = Math.max(LOOK_EVERY_MS, (nowMs() - lookedMs) / SHARE_OF_TIME);
+    const restMs = Math.max(POLL_INTERVAL_MS, (nowMs() - polledMs) / SHARE_OF_TIME);
     await sleep(Math.min(leftMs, restMs));
   }
 }
@@ -115,7 +119,7 @@ function described(
 
 /** What comes for a port on which nobody listens is no call of a service. */
 function callsAmong(
-  { received, opened }: Tallied,
+  { received, opened }: CallCounts,
   listeners: readonly Listener[],
   names: UserNames,
 ): Pick<Observation, "received" | "opened"> {
@@ -166,11 +170,11 @@ class UserNames {
 
   of(uid: number): { readonly user?: string } {
     if (!this.#known.has(uid)) {
-      const look = () => run("getent", "passwd", `${uid}`);
-      const first = look();
+      const lookUp = () => run("getent", "passwd", `${uid}`);
+      const first = lookUp();
       // Ctrl-C also ends a getent that is running, and the user would then be proposed by number.
-      const isAnswered = first.out !== "" || first.code === NO_SUCH_USER;
-      const [name = ""] = (isAnswered ? first : look()).out.split(":");
+      const isConclusive = first.out !== "" || first.code === NO_SUCH_USER;
+      const [name = ""] = (isConclusive ? first : lookUp()).out.split(":");
       this.#known.set(uid, name === "" ? undefined : name);
     }
     const user = this.#known.get(uid);

@@ -26,7 +26,7 @@ import {
 
 export type Timing = Pick<StepChecks, "withinMs" | "watchMs" | "ignoresTraffic">;
 
-const GUARDS = ["AuthorizationPolicy", "PeerAuthentication"];
+const POLICY_KINDS = ["AuthorizationPolicy", "PeerAuthentication"];
 const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonicalJson(b);
 
 /** Throws a CommandFailure if a step would overwrite a stored resource, or needs a host that is not connected. */
@@ -57,10 +57,10 @@ function checkReach(
   wanted: readonly ResourceDocument[],
   stored: readonly ResourceDocument[],
 ): void {
-  const standIns = wanted
+  const placeholders = wanted
     .filter(isWorkload)
-    .flatMap((one) => hostsOf(one).map((host) => standInOf(one, host)));
-  const own = new Set([...wanted, ...standIns].map(refOf));
+    .flatMap((one) => hostsOf(one).map((host) => placeholderOf(one, host)));
+  const own = new Set([...wanted, ...placeholders].map(refOf));
   for (const other of stored) {
     if (own.has(refOf(other)) || other.metadata.namespace !== document.metadata.namespace) continue;
     const overlap = isWorkload(document)
@@ -81,11 +81,11 @@ function sharedService(workload: ResourceDocument, other: ResourceDocument): str
   return shared && `it would receive calls for the service ${shared.name} of`;
 }
 
-function selectsApp(guard: ResourceDocument, other: ResourceDocument): boolean {
-  if (other.kind !== "WorkloadGroup") return isWorkload(other) && selects(guard, other);
+function selectsApp(policy: ResourceDocument, other: ResourceDocument): boolean {
+  if (other.kind !== "WorkloadGroup") return isWorkload(other) && selects(policy, other);
   const { template, metadata } = readWorkloadGroup(other);
   const labels = { ...template.labels, ...metadata?.labels };
-  return selects(guard, { ...other, metadata: { ...other.metadata, labels } });
+  return selects(policy, { ...other, metadata: { ...other.metadata, labels } });
 }
 
 class Plan {
@@ -115,8 +115,8 @@ class Plan {
 
   check(document: ResourceDocument): void {
     const stored = this.#mesh.get(refOf(document));
-    const isGuard = this.#wanted.some((one) => isWorkload(one) && selects(document, one));
-    if (isWorkload(document) ? readWorkload(document).hostSelector !== undefined : !isGuard)
+    const isPolicy = this.#wanted.some((one) => isWorkload(one) && selects(document, one));
+    if (isWorkload(document) ? readWorkload(document).hostSelector !== undefined : !isPolicy)
       throw new CommandFailure(
         `cannot adopt ${titleOf(document)}: steps apply Workloads that list their hosts, and policies that select them`,
         "move it to another file, and apply that with `meshctl apply`",
@@ -130,10 +130,10 @@ class Plan {
 
   /** Whether a policy may admit it by its identity. */
   isCaller(workload: ResourceDocument): boolean {
-    const names = (guard: ResourceDocument): boolean =>
-      allowRules([guard]).some(
+    const names = (policy: ResourceDocument): boolean =>
+      allowRules([policy]).some(
         (rule) =>
-          accountsIn(rule, guard.metadata.namespace).includes(accountOf(workload)) ||
+          accountsIn(rule, policy.metadata.namespace).includes(accountOf(workload)) ||
           rule.from?.some(({ source }) => source?.principals ?? source?.namespaces),
       );
     return servicesOf(workload).length === 0 || this.#wanted.some(names);
@@ -142,16 +142,16 @@ class Plan {
   addIdentities(workload: ResourceDocument): void {
     for (const host of hostsOf(workload)) {
       const done = this.#hostsOf(workload);
-      const standIn = standInOf(workload, host);
-      if (done.includes(host) || this.#hostsOf(standIn).includes(host)) continue;
+      const placeholder = placeholderOf(workload, host);
+      if (done.includes(host) || this.#hostsOf(placeholder).includes(host)) continue;
       if (done.length === 0 || servicesOf(workload).length === 0)
         this.#add(host, partOf(workload, [...done, host], []), []);
-      else if (this.#mesh.has(refOf(standIn)))
+      else if (this.#mesh.has(refOf(placeholder)))
         throw new CommandFailure(
-          `a step needs the name of ${titleOf(standIn)}`,
+          `a step needs the name of ${titleOf(placeholder)}`,
           "rename a Workload",
         );
-      else this.#add(host, standIn, []);
+      else this.#add(host, placeholder, []);
     }
   }
 
@@ -188,23 +188,23 @@ class Plan {
         `let it join (\`meshctl token create --host ${host}\`), or remove it from the file`,
       );
     const { name, namespace } = workload.metadata;
-    const standIn = standInOf(workload, host);
-    const hasStandIn =
-      this.#hostsOf(standIn).join() === host &&
-      servicesOf(this.#mesh.get(refOf(standIn))).length === 0;
-    const guards = this.#wanted.filter((one) => selects(one, workload));
+    const placeholder = placeholderOf(workload, host);
+    const hasPlaceholder =
+      this.#hostsOf(placeholder).join() === host &&
+      servicesOf(this.#mesh.get(refOf(placeholder))).length === 0;
+    const policies = this.#wanted.filter((one) => selects(one, workload));
     // A port is guarded from the moment it is declared.
     const put = [
       workload,
-      ...(services.length === 0 ? [] : guards.filter((one) => !this.has(one))),
+      ...(services.length === 0 ? [] : policies.filter((one) => !this.has(one))),
     ];
     this.steps.push({
-      ...{ host, put, remove: hasStandIn ? [standIn.metadata.name] : [], ...this.#timing },
+      ...{ host, put, remove: hasPlaceholder ? [placeholder.metadata.name] : [], ...this.#timing },
       workload: { namespace, name, serviceAccount: readWorkload(workload).serviceAccount },
-      isNewCaller: !hasStandIn && !this.#hostsOf(workload).includes(host),
-      ...checksOf({ host, namespace, services }, guards, this.#neighbours),
+      isNewCaller: !hasPlaceholder && !this.#hostsOf(workload).includes(host),
+      ...checksOf({ host, namespace, services }, policies, this.#neighbours),
     });
-    if (hasStandIn) this.#mesh.delete(refOf(standIn));
+    if (hasPlaceholder) this.#mesh.delete(refOf(placeholder));
     for (const document of put) this.#mesh.set(refOf(document), document);
   }
 }
@@ -221,15 +221,16 @@ function partOf(
 }
 
 /** Gives a host the Workload's identity until the host takes the Workload's services too. */
-function standInOf(workload: ResourceDocument, host: string): ResourceDocument {
+function placeholderOf(workload: ResourceDocument, host: string): ResourceDocument {
   const label = hostLabel(host);
   const name = `${workload.metadata.name.slice(0, 59 - label.length)}-on-${label}`;
   return { ...partOf(workload, [host], []), metadata: { ...workload.metadata, name } };
 }
 
-function selects(guard: ResourceDocument, { metadata }: ResourceDocument): boolean {
-  if (!GUARDS.includes(guard.kind) || guard.metadata.namespace !== metadata.namespace) return false;
-  const { selector } = guard.spec as { selector?: { matchLabels?: Record<string, string> } };
+function selects(policy: ResourceDocument, { metadata }: ResourceDocument): boolean {
+  if (!POLICY_KINDS.includes(policy.kind) || policy.metadata.namespace !== metadata.namespace)
+    return false;
+  const { selector } = policy.spec as { selector?: { matchLabels?: Record<string, string> } };
   const labels = Object.entries(selector?.matchLabels ?? {});
   return labels.length > 0 && labels.every(([name, value]) => metadata.labels?.[name] === value);
 }

@@ -3,7 +3,7 @@
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { saysTls, saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import { isTlsPort, isUdpPort } from "../../agent/api/schema/port-protocol.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import {
   PROBES_MAX,
@@ -48,8 +48,8 @@ const addressesIn = (rule: Rule): readonly string[] =>
     .map((block) => block.split("/")[0] ?? "");
 
 /** Of the policies that admit callers. */
-export const allowRules = (guards: readonly ResourceDocument[]): readonly Rule[] =>
-  guards
+export const allowRules = (policies: readonly ResourceDocument[]): readonly Rule[] =>
+  policies
     .filter(({ kind }) => kind === "AuthorizationPolicy")
     .map(readAuthorizationPolicy)
     .flatMap(({ action = "ALLOW", rules = [] }) => (action === "ALLOW" ? rules : []));
@@ -57,14 +57,14 @@ export const allowRules = (guards: readonly ResourceDocument[]): readonly Rule[]
 /** `guards`: the policies that select the workload. */
 export function checksOf(
   { host, namespace, services }: { host: string; namespace: string; services: readonly Service[] },
-  guards: readonly ResourceDocument[],
+  policies: readonly ResourceDocument[],
   { workloads, addresses }: Neighbours,
 ): Pick<StepChecks, "services" | "ports" | "hasUdp" | "probes" | "routes"> {
   const declared = services.flatMap(({ name, ports }) =>
     ports.map((one) => ({ ...one, service: name, port: one.targetPort ?? one.port })),
   );
-  const tcp = new Map(declared.filter((one) => !saysUdp(one)).map((one) => [one.port, one]));
-  const all = allowRules(guards);
+  const tcp = new Map(declared.filter((one) => !isUdpPort(one)).map((one) => [one.port, one]));
+  const all = allowRules(policies);
   const rulesOf = (port: number) => all.filter((rule) => admitsAllOf(rule, port));
   const callersOf = (rule: Rule): readonly Omit<StepProbe, "port">[] => [
     ...workloads
@@ -76,12 +76,12 @@ export function checksOf(
     ...(rule.from === undefined ? [{ host }] : []),
   ];
   const others = new Set<string>();
-  const hasRoom = ({ host: name }: { readonly host: string }): boolean =>
+  const isWithinLimit = ({ host: name }: { readonly host: string }): boolean =>
     name === host || others.has(name) || (others.size < OTHER_HOSTS_MAX && !!others.add(name));
   const probes = [...tcp.keys()].flatMap((port) => {
-    const callers = guards.length === 0 ? [{ host }] : rulesOf(port).flatMap(callersOf);
+    const callers = policies.length === 0 ? [{ host }] : rulesOf(port).flatMap(callersOf);
     return [...new Map(callers.map((one) => [JSON.stringify(one), { ...one, port }])).values()]
-      .filter((one) => addresses.has(one.host) && hasRoom(one))
+      .filter((one) => addresses.has(one.host) && isWithinLimit(one))
       .slice(0, PROBES_OF_PORT_MAX);
   });
   const routes = declared
@@ -97,7 +97,7 @@ export function checksOf(
       service: one.service,
       kind: kindOf(one),
     })),
-    hasUdp: declared.some(saysUdp),
+    hasUdp: declared.some(isUdpPort),
     probes: probes.slice(0, PROBES_MAX),
     routes: [...new Set(routes)].filter((one) => !isLoopback(one)).slice(0, ROUTES_MAX),
   };
@@ -112,7 +112,7 @@ function admitsAllOf({ to, when }: Rule, port: number): boolean {
 
 function kindOf({ port, protocol = "", name = "" }: Service["ports"][number]): ProbeKind {
   if (/^http(?:-|$)/i.test(protocol || name)) return "http";
-  if (saysTls({ name, protocol })) return "tls";
+  if (isTlsPort({ name, protocol })) return "tls";
   if (POSTGRES_PORTS.includes(port)) return "postgres";
   return REDIS_PORTS.includes(port) || /^redis/i.test(protocol || name) ? "redis" : "greeting";
 }

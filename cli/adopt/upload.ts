@@ -5,7 +5,7 @@ import { exchange } from "../client/exchange.ts";
 import { dialServer, parseServerUrl } from "../client/server-connection.ts";
 import { readHostFiles } from "../host/state.ts";
 
-const ANSWER_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 10_000;
 /** A port with this many callers is proposed as open, so further ones change nothing. */
 const CALLERS_OF_PORT_MAX = 1_024;
 
@@ -20,11 +20,11 @@ export async function upload(stateDir: string, seen: Observation): Promise<strin
   const body = JSON.stringify({ ...seen, received });
   const send = async (server: string): Promise<string | undefined> => {
     const url = parseServerUrl(server);
-    const socket = await dialServer(url, rootsPem, { timeoutMs: ANSWER_MS, own });
+    const socket = await dialServer(url, rootsPem, { timeoutMs: RESPONSE_TIMEOUT_MS, own });
     const request = { method: "PUT", path: OBSERVATION_PATH, host: url.host, body };
-    const answer = await exchange(socket, request, ANSWER_MS);
-    if (answer.status === 200) return undefined;
-    const { message, problems: [first] = [] } = (JSON.parse(answer.body) as ApiError).error;
+    const response = await exchange(socket, request, RESPONSE_TIMEOUT_MS);
+    if (response.status === 200) return undefined;
+    const { message, problems: [first] = [] } = (JSON.parse(response.body) as ApiError).error;
     return first === undefined ? message : `${message}: ${first.path} ${first.reason}`;
   };
   const reasons = await Promise.all(

@@ -4,11 +4,11 @@ import { hostname } from "node:os";
 import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { AdminClient } from "../client/admin-client.ts";
-import type { Surroundings } from "../client/command-context.ts";
+import type { CommandContext } from "../client/command-context.ts";
 import { readHostFiles } from "../host/state.ts";
 import { isRoot } from "../service/system.ts";
 import { Containers } from "./containers.ts";
-import { Tally } from "./counters.ts";
+import { TrafficCounters } from "./counters.ts";
 import { observe } from "./observe.ts";
 import { upload } from "./upload.ts";
 
@@ -23,8 +23,8 @@ export interface WatchOptions {
   readonly stateDir: string;
 }
 
-export async function watch(around: Surroundings, given: WatchOptions): Promise<Observation> {
-  const { terminal, programs } = around;
+export async function watch(cli: CommandContext, given: WatchOptions): Promise<Observation> {
+  const { terminal, programs } = cli;
   if (!isRoot())
     throw new CommandFailure(
       "only root sees which programs listen",
@@ -38,22 +38,22 @@ export async function watch(around: Surroundings, given: WatchOptions): Promise<
   const over = new AbortController();
   const end = (): void => over.abort();
   for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, end);
-  const tally = await Tally.start();
+  const counters = await TrafficCounters.start();
   let sending: Promise<unknown> = Promise.resolve();
   let sentMs = terminal.nowMs();
   try {
-    const containers = new Containers((address) => tally.watchContainer(address));
-    await programs.containers((line) => containers.hear(line));
+    const containers = new Containers((address) => counters.watchContainer(address));
+    await programs.containers((line) => containers.onLine(line));
     terminal.err(`watching ${host} for ${given.for / 1_000} s; Ctrl-C ends it sooner`);
     const last = await observe(
       { host, forMs: given.for, agentUid: joined?.directory.uid || undefined },
       {
-        ...{ tally, containers, nowMs: terminal.nowMs },
+        ...{ counters, containers, nowMs: terminal.nowMs },
         sleep: (ms) => sleep(ms, over.signal),
         isOver: () => over.signal.aborted,
         declared: () => declaredPorts(given.admin),
-        keep: (seen) => {
-          if (given.save !== undefined) keep(given.save, seen);
+        onProgress: (seen) => {
+          if (given.save !== undefined) saveObservation(given.save, seen);
           if (joined === undefined || terminal.nowMs() - sentMs < UPLOAD_EVERY_MS) return;
           sentMs = terminal.nowMs();
           sending = upload(given.stateDir, seen);
@@ -64,7 +64,7 @@ export async function watch(around: Surroundings, given: WatchOptions): Promise<
     if (joined !== undefined) terminal.err(uploadText(await uploadLast(given.stateDir, last)));
     return last;
   } finally {
-    tally.stop();
+    counters.stop();
     for (const signal of ["SIGINT", "SIGTERM"] as const) process.off(signal, end);
   }
 }
@@ -105,7 +105,7 @@ async function declaredPorts(admin: string | undefined): Promise<ReadonlySet<str
 }
 
 /** Whole, or as it was: a watch of days must not lose all to a full disk. */
-function keep(file: string, seen: Observation): void {
+function saveObservation(file: string, seen: Observation): void {
   writeFileSync(`${file}.new`, `${JSON.stringify(seen, undefined, 1)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);
 }

@@ -3,12 +3,12 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { GivenCredential } from "../../agent/api/session/credentials.ts";
+import type { HostCredential } from "../../agent/api/session/credentials.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import { ANNOUNCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
-import { testAuthority, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-secret-"));
@@ -19,13 +19,13 @@ const file = (name: string, text: string): string => {
   return join(directory, name);
 };
 const DAY = 86_400_000;
-const authority = await testAuthority();
-const leaf = await testLeaf(authority, ["shop.example.com"], 60 * DAY);
+const ca = await testCa();
+const leaf = await testLeaf(ca, ["shop.example.com"], 60 * DAY);
 const secretKey = leaf.keyPem.split("\n")[2] ?? "";
 const pem = { cert: leaf.certificates.join("\n"), key: leaf.keyPem };
 const files = ["--cert", file("cert.pem", pem.cert), "--key", file("key.pem", pem.key)];
 
-const edge = {
+const gatewayWorkload = {
   apiVersion: "ironmesh.dev/v1",
   kind: "Workload",
   metadata: { name: "edge", namespace: "default", labels: { istio: "ingressgateway" } },
@@ -49,7 +49,7 @@ const gateway = (credentialName: string) => ({
 
 let mesh: ReportingMesh;
 /** What each host holds, as its session told it. */
-const held = new Map<string, readonly GivenCredential[]>();
+const received = new Map<string, readonly HostCredential[]>();
 
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
@@ -63,21 +63,21 @@ beforeAll(async () => {
     await mesh.joinAs(host, address, { speaks: ["credentials"], runs: ANNOUNCED }, account);
     mesh.agent(host).socket.on("message", (data) => {
       const message = JSON.parse(String(data)) as ServerMessage;
-      if (message.type === "credentials") held.set(host, message.credentials);
+      if (message.type === "credentials") received.set(host, message.credentials);
     });
   }
-  await mesh.apply([edge, gateway("shop")]);
+  await mesh.apply([gatewayWorkload, gateway("shop")]);
 });
 afterAll(async () => {
   await mesh.close();
   rmSync(directory, { recursive: true });
 });
-beforeEach(() => held.clear());
+beforeEach(() => received.clear());
 
 const namesAt = async (host: string): Promise<string[] | undefined> => {
-  await mesh.heard("edge-1");
-  await mesh.heard(host);
-  return held.get(host)?.map(({ name }) => name);
+  await mesh.flush("edge-1");
+  await mesh.flush(host);
+  return received.get(host)?.map(({ name }) => name);
 };
 
 test("only hosts whose agents serve a Gateway that names it get the certificate, and get its successor", async () => {
@@ -85,9 +85,9 @@ test("only hosts whose agents serve a Gateway that names it get the certificate,
   expect(created.out).toBe("secret shop is created, for edge-1");
   await eventually("it has come", async () => (await namesAt("edge-1"))?.length === 1);
   expect(await namesAt("edge-1")).toEqual(["shop"]);
-  expect(held.get("edge-1")?.[0]?.pair).toContain(secretKey);
+  expect(received.get("edge-1")?.[0]?.pair).toContain(secretKey);
   for (const host of ["ungranted", "inner"]) expect(await namesAt(host)).toBeUndefined();
-  held.clear();
+  received.clear();
   const replaced = await meshctl("secret", "create", "shop", ...files);
   expect(replaced.out).toBe("secret shop is replaced, for edge-1");
   await eventually("its successor has come", async () => (await namesAt("edge-1"))?.length === 1);
@@ -103,7 +103,7 @@ test("Secrets of Kubernetes are taken as they are printed, with authorities wher
     kind: "List",
     items: [
       secret("shop", { "tls.crt": base64(pem.cert), "tls.key": base64(pem.key) }),
-      secret("shop-cacert", { cacert: base64(authority.pem) }),
+      secret("shop-cacert", { cacert: base64(ca.pem) }),
     ],
   };
   const { exitCode, out } = await runMeshctl(["secret", "create", "-f", "-"], {
@@ -131,7 +131,7 @@ test("a ConfigMap of Kubernetes gives authorities, in plain text", async () => {
       env,
       stdin: JSON.stringify({ kind: "List", items }),
     });
-  const given = await create(map("other", { a: "b" }), map("clients", { "ca.crt": authority.pem }));
+  const given = await create(map("other", { a: "b" }), map("clients", { "ca.crt": ca.pem }));
   expect([given.exitCode, given.out]).toEqual([0, expect.stringContaining("secret clients is ")]);
   const none = await create(map("other", { a: "b" }));
   expect([none.exitCode, none.err]).toEqual([
@@ -146,13 +146,13 @@ test("no list, resource, audit or file of the server shows a key", async () => {
   expect(listed.out).toMatch(/^shop +shop\.example\.com +test root +60d +edge-1 +/m);
   const audit = await meshctl("audit");
   expect(audit.out).toMatch(/replace secret shop/);
-  const shown = [
+  const outputs = [
     await meshctl("secret", "list", "-o", "json"),
     await meshctl("get", "all", "-o", "json"),
     await meshctl("status", "-o", "json"),
     audit,
   ];
-  for (const { out } of shown) expect(out).not.toContain(secretKey);
+  for (const { out } of outputs) expect(out).not.toContain(secretKey);
   const stateDir = join(mesh.registry.operatorTokenFile, "..");
   for (const name of readdirSync(stateDir, { recursive: true, encoding: "utf8" }))
     if (/\.(?:db|sqlite|wal)|-wal$/.test(name))
@@ -161,7 +161,7 @@ test("no list, resource, audit or file of the server shows a key", async () => {
 
 test("a certificate that ends within two weeks is told by status, and one that no host needs is not", async () => {
   expect((await meshctl("status")).err).toBe("");
-  const short = await testLeaf(authority, ["shop.example.com"], 9 * DAY);
+  const short = await testLeaf(ca, ["shop.example.com"], 9 * DAY);
   const soon = [
     ...["--cert", file("soon.pem", short.certificates.join(""))],
     ...["--key", file("soon.key", short.keyPem)],

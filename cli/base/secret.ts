@@ -9,10 +9,10 @@ const LOOKS_SECRET = /^(?:im1\.|[A-Za-z0-9_-]{40,}$)/;
 /** `file`: `-` or nothing for standard input. `what` names the secret in the prompt. */
 export async function readSecret(
   terminal: Terminal,
-  what: string,
+  label: string,
   file: string | undefined,
 ): Promise<string> {
-  if (file === undefined || file === "-") return (await terminal.readSecret(what)).trim();
+  if (file === undefined || file === "-") return (await terminal.readSecret(label)).trim();
   const stats = statSync(file, { throwIfNoEntry: false });
   if (stats === undefined)
     throw LOOKS_SECRET.test(file)

@@ -11,7 +11,7 @@ export interface Terminal {
   readonly env: Readonly<Record<string, string | undefined>>;
   readStdin(): Promise<string>;
   /** A line typed at a prompt that does not show it; all of standard input where that is no terminal. */
-  readSecret(what: string): Promise<string>;
+  readSecret(label: string): Promise<string>;
   nowMs(): number;
   sleep(ms: number): Promise<void>;
 }
@@ -38,8 +38,8 @@ export function processTerminal(): Terminal {
       for await (const chunk of stdin) chunks.push(chunk);
       return Buffer.concat(chunks).toString("utf8");
     },
-    readSecret(what) {
-      return stdin.isTTY === true ? typeSecret(what) : this.readStdin();
+    readSecret(label) {
+      return stdin.isTTY === true ? typeSecret(label) : this.readStdin();
     },
     nowMs: () => Date.now(),
     sleep: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
@@ -52,9 +52,9 @@ const ERASES: readonly string[] = ["\b", "\u007f"];
 const EXIT_INTERRUPTED = 130;
 
 /** In raw mode: the terminal shows nothing, and takes lines longer than the 4,095 bytes of its ordinary mode. */
-async function typeSecret(what: string): Promise<string> {
+async function typeSecret(label: string): Promise<string> {
   const { stdin, stderr } = process;
-  stderr.write(`${what} (not shown): `);
+  stderr.write(`${label} (not shown): `);
   stdin.setRawMode(true);
   let typed = "";
   try {

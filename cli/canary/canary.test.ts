@@ -13,9 +13,9 @@ import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 import { Refusal } from "../client/server-client.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
+import type { CanaryDeps } from "./canary-wave.ts";
 import { severalServers } from "./several-servers.ts";
-import { findRises } from "./verdict.ts";
-import type { CanaryDeps } from "./wave-trial.ts";
+import { findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
 test("each build has canaries, busy hosts go first, and no wave has both hosts of a pair", () => {
@@ -64,7 +64,7 @@ test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
   ],
   ["traffic that stops everywhere", [row("a", 500, 0), row(OTHERS, 500, 0)], [], undefined],
 ])("the verdict on %s", (_, before, during, rise) => {
-  const found = findRises({
+  const found = findRegressions({
     wave: [{ host: "a", services: ["web"] }],
     before: { windowSeconds: 300, rows: before },
     during: { windowSeconds: 60, rows: during },
@@ -122,11 +122,13 @@ async function upgrade(
   const clientOf = (server?: number): CanaryDeps["client"] => {
     const has = (host: string): boolean =>
       [undefined, host === "a" && states[host] === "old" ? 0 : 1].includes(server);
-    const ask = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
+    const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
       has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
     return {
-      upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => ask(host)) }),
-      orderUpgrades: async ({ orders }) => ({ hosts: orders.map((o) => ask(o.host, o.order)) }),
+      upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => sendOrder(host)) }),
+      orderUpgrades: async ({ orders }) => ({
+        hosts: orders.map((o) => sendOrder(o.host, o.order)),
+      }),
       hostTraffic: async ({ hosts, windowSeconds }) => ({
         windowSeconds,
         rows: hosts.filter(has).map(rowOf),

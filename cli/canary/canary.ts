@@ -6,10 +6,10 @@ import {
 } from "../../agent/api/session/upgrades.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { clean, shortDuration } from "../output/output.ts";
-import { type CanaryDeps, type TrialLimits, WaveTrial } from "./wave-trial.ts";
+import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
 import { type Candidate, planWaves, type WaveLimits } from "./waves.ts";
 
-export interface CanaryPlan extends WaveLimits, TrialLimits {
+export interface CanaryPlan extends WaveLimits, CanaryLimits {
   readonly stopsAfterCanaries: boolean;
   readonly isDryRun: boolean;
 }
@@ -20,7 +20,7 @@ const NAMES_MAX = 12;
 export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<void> {
   const { terminal, client } = deps;
   const { hosts } = await client.upgrades();
-  refuseRunningTrial(hosts);
+  refuseRunningCanary(hosts);
   const candidates = await candidatesOf(hosts, deps);
   const unknown = plan.canaries?.filter((name) => !candidates.some(({ host }) => host === name));
   if (unknown !== undefined && unknown.length > 0)
@@ -43,24 +43,24 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
     terminal.out(`${title}: ${namesOf(wave)} -> ${builds}, for ${shortDuration(plan.observeMs)}`);
     if (plan.isDryRun) continue;
     // Only the canaries must have traffic: an idle host is upgraded on their evidence.
-    await new WaveTrial(wave, { ...plan, callsMin: at === 0 ? plan.callsMin : 0 }, deps).run();
+    await new CanaryWave(wave, { ...plan, callsMin: at === 0 ? plan.callsMin : 0 }, deps).run();
     upgraded += wave.length;
     terminal.out(`  kept: ${upgraded} of ${candidates.length} hosts run the new build`);
   }
 }
 
-function refuseRunningTrial(hosts: readonly HostUpgrade[]): void {
-  const onTrial = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
-  if (onTrial.length === 0) return;
-  const stuck = onTrial.filter(({ report }) => report?.failure !== undefined);
+function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
+  const inCanary = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
+  if (inCanary.length === 0) return;
+  const stuck = inCanary.filter(({ report }) => report?.failure !== undefined);
   if (stuck.length > 0)
     throw new CommandFailure(
       `${namesOf(stuck)} cannot revert from an earlier canary upgrade`,
       "read `journalctl -u ironmesh-agent` there; `meshctl upgrade` on the host keeps its installed build",
     );
-  const seconds = Math.max(...onTrial.map(({ report }) => report?.trialSecondsLeft ?? 0));
+  const seconds = Math.max(...inCanary.map(({ report }) => report?.trialSecondsLeft ?? 0));
   throw new CommandFailure(
-    `another canary upgrade is running on ${namesOf(onTrial)}`,
+    `another canary upgrade is running on ${namesOf(inCanary)}`,
     `wait: if it was interrupted, these hosts revert within ${shortDuration(seconds * 1_000)}`,
   );
 }

@@ -7,12 +7,12 @@ import {
 } from "../../agent/api/session/upgrades.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { Refusal } from "../client/server-client.ts";
-import type { CanaryDeps } from "./wave-trial.ts";
+import type { CanaryDeps } from "./canary-wave.ts";
 
 type Client = CanaryDeps["client"];
 type Orders = UpgradesRequest["orders"];
 interface Located {
-  readonly answer: HostUpgrade;
+  readonly result: HostUpgrade;
   readonly server: Client;
 }
 
@@ -21,7 +21,7 @@ export const severalServers = (servers: readonly Client[]): Client => ({
   async upgrades() {
     const lists = await Promise.all(servers.map(async (one) => (await one.upgrades()).hosts));
     refuseAliases(lists.flat());
-    return { hosts: locate(servers, lists).map(({ answer }) => answer) };
+    return { hosts: locate(servers, lists).map(({ result }) => result) };
   },
   orderUpgrades: async ({ orders }) => ({ hosts: await relay(servers, orders) }),
   hostTraffic: async (request) =>
@@ -29,8 +29,8 @@ export const severalServers = (servers: readonly Client[]): Client => ({
 });
 
 /** The traffic of a server with two URLs would count twice. */
-function refuseAliases(answers: readonly HostUpgrade[]): void {
-  const reports = answers.filter(({ report }) => report !== undefined);
+function refuseAliases(results: readonly HostUpgrade[]): void {
+  const reports = results.filter(({ report }) => report !== undefined);
   for (const [host, { length }] of Map.groupBy(reports, (one) => one.host))
     if (length > 1) throw usage(`${host} answers at two of the URLs`, "name each server once");
 }
@@ -39,7 +39,7 @@ function refuseAliases(answers: readonly HostUpgrade[]): void {
 async function relay(servers: readonly Client[], orders: Orders): Promise<HostUpgrade[]> {
   const reports: Orders = orders.map(({ host }) => ({ host, order: { action: "report" } }));
   const located = locate(servers, await Promise.all(servers.map((one) => send(one, reports))));
-  const serverOf = new Map(located.map(({ answer, server }) => [answer.host, server]));
+  const serverOf = new Map(located.map(({ result, server }) => [result.host, server]));
   const changes = orders.filter(({ order }) => order.action !== "report");
   const refusals: Refusal[] = [];
   const done = await Promise.all(
@@ -49,8 +49,8 @@ async function relay(servers: readonly Client[], orders: Orders): Promise<HostUp
   );
   // A start that all servers refuse has changed nothing, so the wave needs no revert.
   if (changes[0]?.order.action === "try" && refusals.length === done.length) throw refusals[0];
-  const answers = [...located.map(({ answer }) => answer), ...done.flat()];
-  return [...new Map(answers.map((one) => [one.host, one])).values()];
+  const results = [...located.map(({ result }) => result), ...done.flat()];
+  return [...new Map(results.map((one) => [one.host, one])).values()];
 }
 
 /** Adds the server's refusal to `refusals`. */
@@ -74,10 +74,10 @@ function locate(servers: readonly Client[], lists: readonly (readonly HostUpgrad
     report !== undefined ? 2 : Number(error !== NOT_CONNECTED);
   const best = new Map<string, Located>();
   for (const [i, server] of servers.entries())
-    for (const answer of lists[i] ?? []) {
-      const known = best.get(answer.host);
-      if (known === undefined || rank(answer) > rank(known.answer))
-        best.set(answer.host, { answer, server });
+    for (const result of lists[i] ?? []) {
+      const known = best.get(result.host);
+      if (known === undefined || rank(result) > rank(known.result))
+        best.set(result.host, { result, server });
     }
   return [...best.values()];
 }

@@ -24,30 +24,30 @@ const CALLS_MIN = 20;
 const DEVIATIONS = 3;
 
 /** Returns one sentence for each rise; none: the wave is as healthy as before. */
-export const findRises = (comparison: Comparison): readonly string[] => [
-  ...ownRises(comparison),
-  ...callersRises(comparison),
-  ...silences(comparison),
+export const findRegressions = (comparison: Comparison): readonly string[] => [
+  ...ownRegressions(comparison),
+  ...clientRegressions(comparison),
+  ...hostsWithoutTraffic(comparison),
 ];
 
 /** The calls that the hosts of the wave carried. */
 export const callsOfWave = ({ rows }: HostTraffic): number =>
   sum(rows, ({ host }) => host !== undefined).calls;
 
-function ownRises({ before, during, increasePercentMax }: Comparison): string[] {
+function ownRegressions({ before, during, increasePercentMax }: Comparison): string[] {
   return during.rows.flatMap((row) => {
     if (row.host === undefined) return [];
     const of = (host: string | undefined) => (other: TrafficRow) =>
       other.host === host && other.reporter === row.reporter && other.service === row.service;
     const references = [sum(before.rows, of(row.host)), sum(during.rows, of(undefined))];
-    const rise = riseOf(row, references, increasePercentMax);
+    const rise = regressionOf(row, references, increasePercentMax);
     const calls = row.reporter === "source" ? "outbound calls" : "inbound calls";
     return rise === undefined ? [] : [`${row.host}: ${calls} to ${row.service}: ${rise}`];
   });
 }
 
 /** A broken agent may count nothing, but its callers count their errors. They count by service, not by host. */
-function callersRises({ wave, before, during, increasePercentMax }: Comparison): string[] {
+function clientRegressions({ wave, before, during, increasePercentMax }: Comparison): string[] {
   return [...new Set(wave.flatMap(({ services }) => services))].flatMap((service) => {
     const isCall = (row: TrafficRow): boolean =>
       row.service === service && row.reporter === "source";
@@ -56,13 +56,13 @@ function callersRises({ wave, before, during, increasePercentMax }: Comparison):
       (row) => row.service === service && row.reporter === "destination" && row.host === undefined,
     );
     const references = [sum(before.rows, isCall), elsewhere];
-    const rise = riseOf(sum(during.rows, isCall), references, increasePercentMax);
+    const rise = regressionOf(sum(during.rows, isCall), references, increasePercentMax);
     return rise === undefined ? [] : [`callers of ${service}: ${rise}`];
   });
 }
 
 /** Retries and outlier detection can hide a broken host from its callers. Then it receives no calls. */
-function silences({ before, during }: Comparison): string[] {
+function hostsWithoutTraffic({ before, during }: Comparison): string[] {
   return before.rows.flatMap(({ host, reporter, service, calls }) => {
     if (host === undefined || reporter !== "destination") return [];
     const served = ({ rows }: HostTraffic, by: string | undefined): number =>
@@ -75,7 +75,7 @@ function silences({ before, during }: Comparison): string[] {
   });
 }
 
-function riseOf(
+function regressionOf(
   now: Counts,
   references: readonly Counts[],
   percentMax: number,

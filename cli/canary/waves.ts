@@ -52,12 +52,12 @@ function pick(
   chosen: readonly Candidate[],
   hostCounts: ReadonlyMap<string, number>,
 ): Candidate[] {
-  const taken = new Map<string, number>();
+  const inWave = new Map<string, number>();
   const take = ({ services }: Candidate): void => {
-    for (const service of services) taken.set(service, (taken.get(service) ?? 0) + 1);
+    for (const service of services) inWave.set(service, (inWave.get(service) ?? 0) + 1);
   };
   const isLastOf = (service: string): boolean =>
-    taken.has(service) && (taken.get(service) ?? 0) + 1 >= (hostCounts.get(service) ?? 0);
+    inWave.has(service) && (inWave.get(service) ?? 0) + 1 >= (hostCounts.get(service) ?? 0);
   chosen.forEach(take);
   const picked: Candidate[] = [];
   for (const candidate of from) {

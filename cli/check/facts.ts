@@ -1,14 +1,14 @@
 // All that the checks go by, read at one time (read-facts.ts). What could not be looked at says why; a check tells that instead
 // of passing it over.
 import type { AgentCertificate, AgentStatus } from "../../agent/api/session/admin.ts";
-import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
+import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
 import type { Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import type { Unseen } from "../host/finding.ts";
+import type { NotChecked } from "../host/finding.ts";
 import type { HostFiles } from "../host/state.ts";
 import type { AgentOptions } from "../options/agent-options.ts";
-import type { KernelGap, RedirectOutcome, RedirectTrial } from "../options/programs.ts";
+import type { KernelGap, RedirectDryRun, RedirectOutcome } from "../options/programs.ts";
 import type { CallerFacts } from "./reading/callers.ts";
 import type { Firewall } from "./reading/firewall.ts";
 import type { GatewayFacts } from "./reading/gateways.ts";
@@ -19,14 +19,14 @@ import type { ServerFacts } from "./reading/server.ts";
 import type { Listening } from "./reading/sockets.ts";
 import type { Unit } from "./reading/units.ts";
 
-export type Seen<T> = Result<T, Unseen>;
+export type Probed<T> = Result<T, NotChecked>;
 
 export interface AgentFacts {
   readonly status: AgentStatus;
   /** Undefined: it serves nothing yet. */
   readonly snapshot: Snapshot | undefined;
   readonly certificates: readonly AgentCertificate[];
-  readonly members: MembersAnswer;
+  readonly members: MembersResponse;
   /** Undefined: the kernel does not show this user the process. */
   readonly openFilesMax: number | undefined;
   readonly uid: number | undefined;
@@ -41,18 +41,18 @@ export interface Facts {
   readonly host: HostFacts;
   readonly kernel: KernelFacts;
   /** Absent: not probed, because this user is not root or the host has no redirect. */
-  readonly gaps?: Seen<readonly KernelGap[]> | undefined;
+  readonly gaps?: Probed<readonly KernelGap[]> | undefined;
   readonly processes: readonly Process[];
   readonly sockets: readonly Listening[];
   readonly callers: CallerFacts;
   /** Undefined: nothing listens on its admin socket. */
-  readonly agent: Seen<AgentFacts> | undefined;
+  readonly agent: Probed<AgentFacts> | undefined;
   /** Processes that listen there: the agent, also while it does not answer. */
   readonly agentPids: readonly number[];
   /** Undefined: no systemd here, or no units of ours. */
   readonly units: readonly Unit[] | undefined;
   /** Undefined: this host has not joined. */
-  readonly files: Seen<HostFiles> | undefined;
+  readonly files: Probed<HostFiles> | undefined;
   /** Of the join token that was given; its secret is not kept. */
   readonly token: Pick<JoinToken, "host" | "expiresAtMs"> | undefined;
   /** Empty: it is not known where a server is (no token, no files). */
@@ -60,11 +60,11 @@ export interface Facts {
   readonly names: NamesFacts;
   /** By which hosts of other networks are called. */
   readonly gateways: readonly GatewayFacts[];
-  readonly firewall: Seen<Firewall>;
+  readonly firewall: Probed<Firewall>;
   /** Compared with the plan; undefined: nothing is planned yet, see `trial`. */
-  readonly redirect: Seen<RedirectOutcome> | undefined;
+  readonly redirect: Probed<RedirectOutcome> | undefined;
   /** How a redirect went in an empty network of its own; undefined: there is a real one to look at. */
-  readonly trial: Seen<RedirectTrial> | undefined;
+  readonly dryRun: Probed<RedirectDryRun> | undefined;
 }
 
 /** The pool's and the agent's own words where it answers. */

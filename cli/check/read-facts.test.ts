@@ -16,10 +16,10 @@ afterAll(() => {
 });
 
 /** What `check -o json` finds on a host whose agent answers so. */
-async function findingsWith(answer: (socket: Socket) => void): Promise<readonly Finding[]> {
+async function findingsWith(respond: (socket: Socket) => void): Promise<readonly Finding[]> {
   const server = createServer((socket) => {
     socket.on("error", () => {});
-    socket.once("data", () => answer(socket));
+    socket.once("data", () => respond(socket));
   });
   open.push(server);
   await new Promise<void>((resolve) => server.listen(path, resolve));
@@ -30,13 +30,13 @@ async function findingsWith(answer: (socket: Socket) => void): Promise<readonly 
   return (JSON.parse(out) as { readonly findings: readonly Finding[] }).findings;
 }
 
-for (const [what, answer] of [
+for (const [what, response] of [
   ["ends before it answers", ""],
   ["ends in the middle of its answer", "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{"],
   ["answers nonsense", "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{"],
 ] as const)
   test(`an agent that ${what} is a finding, and the report of all else is printed`, async () => {
-    const findings = await findingsWith((socket) => socket.end(answer));
+    const findings = await findingsWith((socket) => socket.end(response));
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
       ...{ group: "agent", level: "warning" },

@@ -8,24 +8,24 @@ import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { VERSION } from "../base/version.ts";
 import { AdminClient } from "../client/admin-client.ts";
-import type { Surroundings } from "../client/command-context.ts";
-import type { Unseen } from "../host/finding.ts";
+import type { CommandContext } from "../client/command-context.ts";
+import type { NotChecked } from "../host/finding.ts";
 import { AS_ROOT } from "../host/finding.ts";
 import { type HostFiles, readHostFiles } from "../host/state.ts";
 import { type AgentOptions, parseAgentOptions } from "../options/agent-options.ts";
 import type { RedirectOutcome } from "../options/programs.ts";
-import { asksResolved, isRoot } from "../service/system.ts";
-import type { AgentFacts, Facts, Seen } from "./facts.ts";
+import { isRoot, usesNssResolve } from "../service/system.ts";
+import type { AgentFacts, Facts, Probed } from "./facts.ts";
 import { readCallers } from "./reading/callers.ts";
 import { readFirewall } from "./reading/firewall.ts";
 import { readGateways } from "./reading/gateways.ts";
 import { readHost, readKernel } from "./reading/host.ts";
 import {
-  askLibc,
-  askResolver,
-  type MeshQuestion,
+  EXTERNAL_NAME,
+  type MeshLookup,
   type NamesFacts,
-  OUTSIDE_NAME,
+  queryLibc,
+  queryResolver,
   readResolvConf,
 } from "./reading/names.ts";
 import { openFilesMaxOf, type Process, readProcesses } from "./reading/processes.ts";
@@ -34,7 +34,7 @@ import { listenersAt, readListening } from "./reading/sockets.ts";
 import { readUnits } from "./reading/units.ts";
 
 /** Each look; the agent's words come first, the rest side by side, so that all is done within 3 s. */
-const LOOK_MS = 2_000;
+const PROBE_TIMEOUT_MS = 2_000;
 const AGENT_MS = 800;
 const SETTLE_MS = 800;
 /** Longer than the lease of DNS capture by an agent that died just now. */
@@ -42,16 +42,16 @@ const RESOLVER_MS = 1_700;
 
 export interface CheckGiven {
   /** Options of an agent: where to find it. One that answers tells those it runs with. */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   readonly token?: string;
 }
 
 export async function readFacts(
-  { programs, terminal }: Pick<Surroundings, "programs" | "terminal">,
+  { programs, terminal }: Pick<CommandContext, "programs" | "terminal">,
   given: CheckGiven,
 ): Promise<Facts> {
   const nowMs = (): number => terminal.nowMs();
-  const first = parseAgentOptions(given.words);
+  const first = parseAgentOptions(given.args);
   const processes = readProcesses();
   const agent = await readAgent(first.adminSocket, processes);
   const options = optionsOf(first, agent, processes);
@@ -64,13 +64,13 @@ export async function readFacts(
     (agent !== undefined || existsSync(join(options.stateDir, "snapshot")));
   const isProbed = isRoot() && options.redirect !== "none";
   const gaps = isProbed ? asRoot(() => programs.kernelGaps(options)) : undefined;
-  const [servers, names, firewall, units, callers, gateways, redirect, trial] = await Promise.all([
+  const [servers, names, firewall, units, callers, gateways, redirect, dryRun] = await Promise.all([
     readServers(known, token, nowMs),
     readNames(options, agent, programs.refuseHost),
-    seen(LOOK_MS, () => readFirewall(LOOK_MS)),
-    readUnits(LOOK_MS),
-    readCallers(processes, LOOK_MS),
-    readGateways(agent?.ok === true ? agent.value.snapshot : undefined, LOOK_MS),
+    probed(PROBE_TIMEOUT_MS, () => readFirewall(PROBE_TIMEOUT_MS)),
+    readUnits(PROBE_TIMEOUT_MS),
+    readCallers(processes, PROBE_TIMEOUT_MS),
+    readGateways(agent?.ok === true ? agent.value.snapshot : undefined, PROBE_TIMEOUT_MS),
     isPlanned ? asRoot(() => settled(() => programs.redirect("status", options))) : undefined,
     isPlanned || options.redirect === "none"
       ? undefined
@@ -100,32 +100,32 @@ export async function readFacts(
     gateways,
     firewall,
     redirect,
-    trial,
+    dryRun,
   };
 }
 
-const late = (): Result<never, Unseen> =>
+const late = (): Result<never, NotChecked> =>
   err({
-    why: `no answer within ${LOOK_MS} ms`,
+    why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
     next: "run `meshctl check` again; if it stays so, look at this host's load",
   });
 
 /** The plan is made of the version on disk, which comes there a moment after its rules are in place. */
-async function settled(look: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
-  const first = await look();
+async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
+  const first = await probe();
   if (first.is !== "differences") return first;
   await new Promise((resolve) => setTimeout(resolve, SETTLE_MS));
-  return look();
+  return probe();
 }
 
-const asRoot = <T>(look: () => Promise<T>): Promise<Seen<T>> | Seen<T> =>
-  isRoot() ? seen(LOOK_MS, async () => ok(await look())) : err(AS_ROOT);
+const asRoot = <T>(probe: () => Promise<T>): Promise<Probed<T>> | Probed<T> =>
+  isRoot() ? probed(PROBE_TIMEOUT_MS, async () => ok(await probe())) : err(AS_ROOT);
 
 /** A look that fails is told, as one that takes too long. The report of the others is printed all the same. */
-const seen = <T>(ms: number, look: () => Promise<Seen<T>>): Promise<Seen<T>> =>
-  within(ms, look().catch(failed), late);
+const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<T>> =>
+  within(ms, probe().catch(failed), late);
 
-const failed = (error: unknown): Result<never, Unseen> =>
+const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: reasonOf(error),
     next: "run `meshctl check` again: what it asked may have ended just now",
@@ -154,22 +154,22 @@ const agentFirst = (
 async function readAgent(
   path: string,
   processes: readonly Process[],
-): Promise<Seen<AgentFacts> | undefined> {
+): Promise<Probed<AgentFacts> | undefined> {
   if (!existsSync(path)) return undefined;
   const admin = new AdminClient(path);
-  const silent = (): Seen<AgentFacts> =>
+  const silent = (): Probed<AgentFacts> =>
     err({
       why: `${path} took no question within ${AGENT_MS} ms`,
       next: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
     });
-  const asked = askAgent(admin, processes).catch(failed);
-  return within<Seen<AgentFacts> | undefined>(AGENT_MS, asked, silent);
+  const queried = queryAgent(admin, processes).catch(failed);
+  return within<Probed<AgentFacts> | undefined>(AGENT_MS, queried, silent);
 }
 
-async function askAgent(
+async function queryAgent(
   admin: AdminClient,
   processes: readonly Process[],
-): Promise<Seen<AgentFacts> | undefined> {
+): Promise<Probed<AgentFacts> | undefined> {
   try {
     const status = await admin.status();
     const isServing = status.version !== undefined;
@@ -193,15 +193,15 @@ async function askAgent(
 /** The words of the process that answers, where the kernel shows them. */
 function optionsOf(
   first: AgentOptions,
-  agent: Seen<AgentFacts> | undefined,
+  agent: Probed<AgentFacts> | undefined,
   processes: readonly Process[],
 ): AgentOptions {
   if (agent?.ok !== true) return first;
-  const { words = [] } = processes.find(({ pid }) => pid === agent.value.status.pid) ?? {};
-  const at = words.indexOf("agent");
+  const { args = [] } = processes.find(({ pid }) => pid === agent.value.status.pid) ?? {};
+  const at = args.indexOf("agent");
   if (at < 0) return first;
   try {
-    return parseAgentOptions(words.slice(at + 1));
+    return parseAgentOptions(args.slice(at + 1));
   } catch (error) {
     if (error instanceof CommandFailure) return first; // of another version
     throw error;
@@ -220,51 +220,55 @@ async function readServers(
   token: JoinToken | undefined,
   nowMs: () => number,
 ): Promise<readonly ServerFacts[]> {
-  const clock = { nowMs, timeoutMs: LOOK_MS };
+  const clock = { nowMs, timeoutMs: PROBE_TIMEOUT_MS };
   const late = (url: string): ServerFacts => ({
     url,
-    outcome: { is: "unreachable", why: `no answer within ${LOOK_MS} ms` },
+    outcome: { is: "unreachable", why: `no answer within ${PROBE_TIMEOUT_MS} ms` },
   });
-  const ask = (url: string, roots: string, own: HostFiles["own"]): Promise<ServerFacts> =>
-    within(LOOK_MS, readServer({ url, roots, own }, clock), () => late(url));
+  const probeServer = (url: string, roots: string, own: HostFiles["own"]): Promise<ServerFacts> =>
+    within(PROBE_TIMEOUT_MS, readServer({ url, roots, own }, clock), () => late(url));
   if (token === undefined) {
     const { servers = [], rootsPem = "", own } = files ?? {};
     // Without a root no server can be proven. The fault is on this host, and the group trust reports it.
-    return rootsPem === "" ? [] : Promise.all(servers.map((url) => ask(url, rootsPem, own)));
+    return rootsPem === ""
+      ? []
+      : Promise.all(servers.map((url) => probeServer(url, rootsPem, own)));
   }
   const { fetchRoot, parseServerUrl } = await import("../client/server-connection.ts");
   const { servers, caSha256 } = token;
   const prove = async (url: string): Promise<ServerFacts> => {
     try {
-      return await ask(url, await fetchRoot(parseServerUrl(url), caSha256), undefined);
+      return await probeServer(url, await fetchRoot(parseServerUrl(url), caSha256), undefined);
     } catch (error) {
       if (!(error instanceof CommandFailure)) throw error;
       return { url, outcome: { is: "unreachable", why: error.message } };
     }
   };
-  return Promise.all(servers.map((url) => within(LOOK_MS, prove(url), () => late(url))));
+  return Promise.all(servers.map((url) => within(PROBE_TIMEOUT_MS, prove(url), () => late(url))));
 }
 
 async function readNames(
   options: AgentOptions,
-  agent: Seen<AgentFacts> | undefined,
-  refuseHost: Surroundings["programs"]["refuseHost"],
+  agent: Probed<AgentFacts> | undefined,
+  refuseHost: CommandContext["programs"]["refuseHost"],
 ): Promise<NamesFacts> {
   const resolvers = readResolvConf();
   const [resolver] = resolvers;
   const service = meshService(options, agent);
-  const [refusal, mesh, byResolved, ...outside] = await Promise.all([
+  const [refusal, mesh, byResolved, ...external] = await Promise.all([
     refuseHost(options).catch(reasonOf),
-    resolver === undefined || service === undefined ? undefined : askMesh(resolver, service),
-    service === undefined || !asksResolved() ? undefined : askResolved(service),
-    ...resolvers.map((one) => askResolver(one, { name: OUTSIDE_NAME, type: "NS" }, RESOLVER_MS)),
+    resolver === undefined || service === undefined
+      ? undefined
+      : resolveMeshName(resolver, service),
+    service === undefined || !usesNssResolve() ? undefined : resolveByLibc(service),
+    ...resolvers.map((one) => queryResolver(one, { name: EXTERNAL_NAME, type: "NS" }, RESOLVER_MS)),
   ]);
   return {
     resolvers,
     ...{ refusal, mesh, byResolved },
-    outside: resolvers.flatMap((one, i) => {
-      const answered = outside[i];
-      return answered === undefined ? [] : [{ resolver: one, answered }];
+    external: resolvers.flatMap((one, i) => {
+      const result = external[i];
+      return result === undefined ? [] : [{ resolver: one, result }];
     }),
   };
 }
@@ -277,7 +281,7 @@ interface MeshService {
 /** Any that the agent answers for. */
 function meshService(
   { dns, redirect }: AgentOptions,
-  agent: Seen<AgentFacts> | undefined,
+  agent: Probed<AgentFacts> | undefined,
 ): MeshService | undefined {
   if (!dns || redirect === "none" || agent?.ok !== true) return undefined;
   const services = agent.value.snapshot?.services ?? [];
@@ -286,14 +290,17 @@ function meshService(
   return undefined;
 }
 
-async function askMesh(resolver: string, { names, vip4 }: MeshService): Promise<MeshQuestion> {
+async function resolveMeshName(
+  resolver: string,
+  { names, vip4 }: MeshService,
+): Promise<MeshLookup> {
   const [name = ""] = names;
-  const answered = await askResolver(resolver, { name, type: "A" }, RESOLVER_MS);
-  return { name, expected: vip4, answered };
+  const result = await queryResolver(resolver, { name, type: "A" }, RESOLVER_MS);
+  return { name, expected: vip4, result };
 }
 
 /** By a name without a dot, where it has one: systemd-resolved keeps these from DNS by default. */
-async function askResolved({ names, vip4 }: MeshService): Promise<MeshQuestion> {
+async function resolveByLibc({ names, vip4 }: MeshService): Promise<MeshLookup> {
   const name = names.find((one) => !one.includes(".")) ?? names[0] ?? "";
-  return { name, expected: vip4, answered: await askLibc(name, RESOLVER_MS) };
+  return { name, expected: vip4, result: await queryLibc(name, RESOLVER_MS) };
 }

@@ -3,7 +3,11 @@
 import { countsOf, type Finding, GROUPS, type Level } from "../host/finding.ts";
 import { colours } from "../output/output.ts";
 
-const WORDS: Readonly<Record<Level, string>> = { ok: "ok", warning: "warning", error: "ERROR" };
+const LEVEL_LABELS: Readonly<Record<Level, string>> = {
+  ok: "ok",
+  warning: "warning",
+  error: "ERROR",
+};
 
 /** `onlyProblems`: what is ok is counted and not told. */
 export async function reportText(
@@ -12,14 +16,14 @@ export async function reportText(
 ): Promise<string> {
   const { bold, green, yellow, red } = await colours(isColour);
   const paint = { ok: green, warning: yellow, error: red };
-  const told = onlyProblems ? findings.filter(({ level }) => level !== "ok") : findings;
+  const listed = onlyProblems ? findings.filter(({ level }) => level !== "ok") : findings;
   const lines = GROUPS.flatMap((group) => {
-    const ofGroup = told.filter((one) => one.group === group);
+    const ofGroup = listed.filter((one) => one.group === group);
     if (ofGroup.length === 0) return [];
     return [
       bold(group),
       ...ofGroup.flatMap(({ level, found, next }) => [
-        `  ${paint[level](WORDS[level].padEnd(8))}${clean(found)}`,
+        `  ${paint[level](LEVEL_LABELS[level].padEnd(8))}${clean(found)}`,
         ...(next === undefined ? [] : [`  ${" ".repeat(8)}next: ${clean(next)}`]),
       ]),
     ];

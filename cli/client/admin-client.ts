@@ -5,15 +5,15 @@ import {
   ADMIN_SOCKET,
   type AgentCertificate,
   type AgentStatus,
-  type LookedUpName,
+  type DnsNameStatus,
 } from "../../agent/api/session/admin.ts";
-import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
-import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
+import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
+import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { exchange } from "./exchange.ts";
 
-const ANSWER_TIMEOUT_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 10_000;
 /** The agent itself waits half a minute for its successor. */
 const UPGRADE_TIMEOUT_MS = 45_000;
 
@@ -30,39 +30,43 @@ export class AdminClient {
   snapshot(): Promise<Snapshot> {
     return this.#get(ADMIN_PATHS.snapshot);
   }
-  members(): Promise<MembersAnswer> {
+  members(): Promise<MembersResponse> {
     return this.#get(ADMIN_PATHS.members);
   }
-  names(): Promise<readonly LookedUpName[]> {
+  names(): Promise<readonly DnsNameStatus[]> {
     return this.#get(ADMIN_PATHS.names);
   }
   certificates(): Promise<readonly AgentCertificate[]> {
     return this.#get(ADMIN_PATHS.certificates);
   }
 
-  decision(id: string): Promise<DecisionAnswer> {
+  decision(id: string): Promise<DecisionResponse> {
     return this.#get(`${ADMIN_PATHS.decisions}${encodeURIComponent(id)}`);
   }
 
   renew(): Promise<{ readonly asked: number }> {
-    return this.#ask("PUT", ADMIN_PATHS.renew);
+    return this.#request("PUT", ADMIN_PATHS.renew);
   }
 
   /** Resolves to the new process's id once it serves. */
   upgrade(): Promise<{ readonly pid: number }> {
-    return this.#ask("PUT", ADMIN_PATHS.upgrade, UPGRADE_TIMEOUT_MS);
+    return this.#request("PUT", ADMIN_PATHS.upgrade, UPGRADE_TIMEOUT_MS);
   }
 
   /** The same with the previous build. */
   rollBack(): Promise<{ readonly pid: number }> {
-    return this.#ask("PUT", ADMIN_PATHS.rollback, UPGRADE_TIMEOUT_MS);
+    return this.#request("PUT", ADMIN_PATHS.rollback, UPGRADE_TIMEOUT_MS);
   }
 
   #get<T>(path: string): Promise<T> {
-    return this.#ask("GET", path);
+    return this.#request("GET", path);
   }
 
-  async #ask<T>(method: "GET" | "PUT", path: string, timeoutMs = ANSWER_TIMEOUT_MS): Promise<T> {
+  async #request<T>(
+    method: "GET" | "PUT",
+    path: string,
+    timeoutMs = RESPONSE_TIMEOUT_MS,
+  ): Promise<T> {
     const socket = await this.#dial();
     const request = { method, path, host: "admin" };
     const { status, body } = await exchange(socket, request, timeoutMs);

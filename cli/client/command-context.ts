@@ -6,24 +6,24 @@ import { FORMATS, type Format, parseFormat } from "../output/output.ts";
 import { type Context, chooseContext } from "./contexts.ts";
 import { ServerClient } from "./server-client.ts";
 
-export interface Surroundings {
+export interface CommandContext {
   readonly terminal: Terminal;
   readonly programs: Programs;
   /** For a command that has done its work and yet does not end in 0, as `diff`. */
   setExitCode(code: number): void;
 }
 
-export type AddCommand = (program: Command, around: Surroundings) => void;
+export type AddCommand = (program: Command, cli: CommandContext) => void;
 
 export interface ServerOptions {
   readonly context?: string;
 }
 export const withServer = (command: Command): Command =>
   command.option("--context <name>", "config server to talk to (default: the last login's)");
-export const contextOf = ({ terminal }: Surroundings, { context }: ServerOptions): Context =>
+export const contextOf = ({ terminal }: CommandContext, { context }: ServerOptions): Context =>
   chooseContext(terminal.env, context);
-export const clientOf = (around: Surroundings, options: ServerOptions): ServerClient =>
-  new ServerClient(contextOf(around, options), (text) => around.terminal.err(text));
+export const clientOf = (cli: CommandContext, options: ServerOptions): ServerClient =>
+  new ServerClient(contextOf(cli, options), (text) => cli.terminal.err(text));
 
 export interface OutputOptions {
   readonly output: Format;

@@ -121,10 +121,10 @@ export function localAccess(stateDir: string): Context {
 }
 
 /** The one that --context names, IRONMESH_CONTEXT names, or that is current. */
-export function chooseContext(env: Env, asked: string | undefined): Context {
+export function chooseContext(env: Env, requested: string | undefined): Context {
   const file = contextsFile(env);
   const { current, contexts } = readContexts(file);
-  const name = asked ?? env["IRONMESH_CONTEXT"] ?? current;
+  const name = requested ?? env["IRONMESH_CONTEXT"] ?? current;
   if (name === undefined)
     throw new CommandFailure(
       `no context in ${file}: which config server is meant?`,

@@ -4,24 +4,24 @@ import { exchange } from "./exchange.ts";
 
 /** A peer that answers with these pieces, whatever it is asked, and tells what it was asked. */
 function peer(pieces: readonly string[], ends = true) {
-  const asked: string[] = [];
+  const received: string[] = [];
   const stream: Duplex = new Duplex({
     read() {},
     write(chunk, _encoding, done) {
-      asked.push(String(chunk));
+      received.push(String(chunk));
       for (const piece of pieces) stream.push(Buffer.from(piece));
       if (ends) stream.push(null);
       done();
     },
   });
-  return { stream, asked };
+  return { stream, received };
 }
 const GET = { method: "GET", path: "/x", host: "h" };
 
 test("a request carries its length and asks for one answer only", async () => {
-  const { stream, asked } = peer(["HTTP/1.1 204 No Content\r\n\r\n"]);
+  const { stream, received } = peer(["HTTP/1.1 204 No Content\r\n\r\n"]);
   await exchange(stream, { ...GET, method: "POST", body: "é" }, 1000);
-  expect(asked.join("")).toBe(
+  expect(received.join("")).toBe(
     "POST /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\naccept: application/json\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\né",
   );
 });

@@ -3,7 +3,7 @@
 import type { Duplex } from "node:stream";
 import { EXPIRES_FIELD } from "../../agent/api/operator/operator-api.ts";
 
-export const ANSWER_BYTES_MAX = 268_435_456;
+export const RESPONSE_BYTES_MAX = 268_435_456;
 
 export interface Request {
   readonly method: string;
@@ -12,7 +12,7 @@ export interface Request {
   readonly headers?: Readonly<Record<string, string>>;
   readonly body?: string;
 }
-export interface Answer {
+export interface HttpResponse {
   readonly status: number;
   readonly body: string;
   /** The Date field, as sent. */
@@ -26,14 +26,14 @@ export async function exchange(
   stream: Duplex,
   request: Request,
   timeoutMs: number,
-): Promise<Answer> {
+): Promise<HttpResponse> {
   const timer = setTimeout(
     () => stream.destroy(new Error(`no answer within ${timeoutMs} ms`)),
     timeoutMs,
   );
   try {
     stream.write(requestText(request));
-    return parseAnswer(await readAll(stream));
+    return parseResponse(await readAll(stream));
   } finally {
     clearTimeout(timer);
     stream.destroy();
@@ -62,7 +62,8 @@ async function readAll(stream: Duplex): Promise<Buffer> {
   for await (const chunk of stream) {
     chunks.push(Buffer.from(chunk));
     size += chunk.length;
-    if (size > ANSWER_BYTES_MAX) throw new Error(`answer is larger than ${ANSWER_BYTES_MAX} bytes`);
+    if (size > RESPONSE_BYTES_MAX)
+      throw new Error(`answer is larger than ${RESPONSE_BYTES_MAX} bytes`);
     wanted ??= announcedLength(chunks);
     if (wanted !== undefined && size >= wanted) break;
   }
@@ -78,7 +79,7 @@ function announcedLength(chunks: readonly Buffer[]): number | undefined {
   return length === undefined ? Number.POSITIVE_INFINITY : end + 4 + Number(length);
 }
 
-function parseAnswer(bytes: Buffer): Answer {
+function parseResponse(bytes: Buffer): HttpResponse {
   const end = bytes.indexOf("\r\n\r\n");
   const head = bytes.subarray(0, Math.max(0, end)).toString("latin1");
   const status = /^HTTP\/1\.[01] ([0-9]{3})/.exec(head)?.[1];

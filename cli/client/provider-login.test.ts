@@ -13,13 +13,13 @@ import {
   PUBLIC_CLIENT,
   startLoginIssuer,
 } from "../../test/support/security/login-issuer.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-oidc-"));
 const envOf = (name: string) => ({ IRONMESH_CONFIG: join(directory, `${name}.json`) });
 const as = (name: string, ...words: string[]) => meshctl(words, { env: envOf(name) });
-const PEOPLE = {
+const USERS = {
   ann: { email: "ann@example.com", email_verified: true, groups: ["shop-team"] },
   bob: { preferred_username: "bob", realm_access: { roles: ["platform"] } },
   eve: { email: "boss@example.com", email_verified: false },
@@ -50,27 +50,27 @@ function logIn(name: string, ...words: string[]) {
     browse(/^ +(https:\S+)$/m.exec(printed)?.[1] ?? "", name, issuer.settings.caPem);
   return meshctl(["login", ...words], {
     env: envOf(name),
-    person: {
+    user: {
       type: visit,
       wait: async (printed) => void (++waits === 2 && (await visit(printed))),
     },
   });
 }
 
-async function begun(name: string): Promise<{ handle: string; answer: string }> {
-  const { body } = await ask<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
+async function startLogin(name: string): Promise<{ handle: string; answer: string }> {
+  const { body } = await apiRequest<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
     isPasted: true,
   });
   return { handle: body.handle, answer: await browse(body.url, name, issuer.settings.caPem) };
 }
 const finish = (request: object) =>
-  ask<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
+  apiRequest<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
 
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
   known = [url, "--ca-sha256", caSha256];
-  issuer = await startLoginIssuer([url], PEOPLE, true);
+  issuer = await startLoginIssuer([url], USERS, true);
   writeFileSync(join(directory, "ca.pem"), issuer.settings.caPem ?? "");
   await as("admin", "login", ...known, "--token-file", operatorTokenFile);
 });
@@ -82,7 +82,7 @@ afterAll(async () => {
 test("a provider is stored only if the server trusts its certificate and it calls itself the same", async () => {
   expect((await logIn("ann", ...known, "--oidc")).err).toContain("meshctl oidc set");
   const refusalOf = async (more: object) =>
-    (await mesh.ask("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
+    (await mesh.request("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
   expect((await refusalOf({ caPem: undefined })).message).toMatch(/certificate/i);
   expect((await refusalOf({ issuer: `${issuer.settings.issuer}/` })).message).toContain(
     "calls itself",
@@ -92,9 +92,9 @@ test("a provider is stored only if the server trusts its certificate and it call
   expect(set.out).toContain(`${mesh.registry.url}/dashboard/oidc/callback`);
   await as("admin", "oidc", "bind", "group:shop-team", "write:shop");
   await as("admin", "oidc", "bind", "email:Boss@example.com", "admin");
-  const shown = (await as("admin", "oidc", "show", "-o", "json")).out;
-  expect(shown).toContain("email:boss@example.com");
-  expect(shown).not.toContain(CLIENT.secret);
+  const settingsJson = (await as("admin", "oidc", "show", "-o", "json")).out;
+  expect(settingsJson).toContain("email:boss@example.com");
+  expect(settingsJson).not.toContain(CLIENT.secret);
 });
 
 test("the device flow logs in without a local browser, the group gives the role, and the audit names the person", async () => {
@@ -124,7 +124,7 @@ test("a person without a binding is refused and sees what arrived; an unverified
 });
 
 test("an answer works once, and only with the handle of its own login", async () => {
-  const [one, other] = [await begun("ann"), await begun("ann")];
+  const [one, other] = [await startLogin("ann"), await startLogin("ann")];
   expect((await finish({ ...one, handle: other.handle })).body.error.code).toBe("other_login");
   const stolen = new URL(one.answer);
   stolen.searchParams.set("state", new URL(other.answer).searchParams.get("state") ?? "");
@@ -157,7 +157,7 @@ test("an ID token of another key, client, issuer, login or time is refused", asy
   const statuses: number[] = [];
   for (const forger of forgers) {
     issuer.forge = (token) => forger(decodeJwt(token));
-    statuses.push((await finish(await begun("ann"))).status);
+    statuses.push((await finish(await startLogin("ann"))).status);
   }
   issuer.forge = undefined;
   expect(statuses).toEqual([200, 502, 502, 502, 502, 502, 502, 502]);
@@ -198,7 +198,7 @@ test("a public client without the device flow falls back to pasting, and groups 
 });
 
 test("without the provider the server starts, and sessions and tokens work; a session and a login end with their time", async () => {
-  const late = await begun("bob");
+  const late = await startLogin("bob");
   await issuer.stop();
   await mesh.registry.close();
   await mesh.restart();

@@ -29,9 +29,11 @@ export async function logInByProvider(
   terminal.err(
     "After the login, paste the text that the page shows. If that page does not load, paste the URL from the address bar.",
   );
-  const answer = (await terminal.readSecret("answer")).trim();
+  const pasted = (await terminal.readSecret("answer")).trim();
   const finished =
-    answer === "" ? undefined : await client.finishLogin({ handle: started.handle, answer });
+    pasted === ""
+      ? undefined
+      : await client.finishLogin({ handle: started.handle, answer: pasted });
   if (finished?.is === "done") return finished;
   throw new CommandFailure(
     "no answer was pasted",

@@ -12,7 +12,7 @@ import { createCsr } from "../../agent/pki/x509.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
-import { ask, TestAgent } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
 const examples = new URL("../../docs/examples/", import.meta.url).pathname;
@@ -126,8 +126,8 @@ test("resources are applied, shown, compared and deleted", async () => {
   expect(diff.exitCode).toBe(1);
   expect(diff.out).toContain("-           weight: 90\n+           weight: 50");
 
-  const shown = await meshctl("get", "vs");
-  expect(shown.out).toMatch(/VirtualService +default +reviews +reviews: 1 rule/);
+  const listing = await meshctl("get", "vs");
+  expect(listing.out).toMatch(/VirtualService +default +reviews +reviews: 1 rule/);
   const yaml = (await meshctl("get", "all", "-o", "yaml")).out;
   const again = await runMeshctl(["apply", "-f", "-"], { env, stdin: yaml });
   expect(again.out).not.toMatch(/created|configured/);
@@ -219,12 +219,12 @@ async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent>
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity("mesh.test", host));
   const request = { secret: token.value.secret, host, csr: csrPem };
-  const joined = await ask<JoinResponse>(server, "POST", "/v1/join", request);
+  const joined = await apiRequest<JoinResponse>(server, "POST", "/v1/join", request);
   const agent = new TestAgent(server, { cert: joined.body.certificates.join(""), key: keyPem });
   await agent.opened();
   agent.hello(host, hello);
   const { manifest } = await agent.manifest();
-  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   return agent;
 }
 
@@ -264,7 +264,7 @@ test("apply --wait returns when the connected agents run it, and fails when one 
   writeFileSync(strict, example.replace("name: default", "name: all\n  namespace: istio-system"));
   const applying = meshctl("apply", "-f", strict, "--wait", "10s");
   const { manifest } = await agent.manifest();
-  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   const applied = await applying;
   expect(applied).toMatchObject({
     exitCode: 0,
@@ -275,7 +275,12 @@ test("apply --wait returns when the connected agents run it, and fails when one 
   const text = readFileSync(strict, "utf8").replace("STRICT", "PERMISSIVE");
   const refused = runMeshctl(["apply", "-f", "-", "--wait", "10s"], { env, stdin: text });
   const next = (await agent.manifest()).manifest;
-  agent.say({ type: "nack", epoch: next.epoch, version: next.version, reasons: ["no such thing"] });
+  agent.send({
+    type: "nack",
+    epoch: next.epoch,
+    version: next.version,
+    reasons: ["no such thing"],
+  });
   expect(await refused).toMatchObject({
     exitCode: 1,
     err: expect.stringContaining("vm-1: no such thing"),

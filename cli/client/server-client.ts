@@ -22,7 +22,6 @@ import {
   type ApplyResponse,
   type AuditResponse,
   type DeleteResponse,
-  type ExpelResponse,
   type ExtendRequest,
   type ExtendResponse,
   type GrantRequest,
@@ -39,6 +38,7 @@ import {
   type OperatorResponse,
   type OperatorsResponse,
   type PruneResponse,
+  type RemoveHostResponse,
   type RevokeResponse,
   type RevokeTokenResponse,
   type RolesResponse,
@@ -58,10 +58,10 @@ import type {
   CredentialsResponse,
   OrderRequest,
 } from "../../agent/api/session/credentials.ts";
-import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
+import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { GraphView } from "../../agent/api/session/edges.ts";
-import type { ExplainAnswer, ExplainQuestion } from "../../agent/api/session/explain.ts";
-import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
+import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
+import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
 import type {
   HostTraffic,
@@ -73,10 +73,10 @@ import type { WatchedCalls, WatchRequest, WatchResponse } from "../../agent/api/
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Context } from "./contexts.ts";
-import { type Answer, exchange } from "./exchange.ts";
+import { exchange, type HttpResponse } from "./exchange.ts";
 import { dialServer, parseServerUrl } from "./server-connection.ts";
 
-const ANSWER_TIMEOUT_MS = 60_000;
+const RESPONSE_TIMEOUT_MS = 60_000;
 
 /** The server understood and refused. */
 export class Refusal extends CommandFailure {
@@ -129,12 +129,12 @@ export class ServerClient {
     return this.#call("POST", "/v1/login", {});
   }
 
-  apply(documents: readonly ResourceDocument[], how: ApplyHow = {}): Promise<ApplyResponse> {
+  apply(documents: readonly ResourceDocument[], how: ApplyOptions = {}): Promise<ApplyResponse> {
     const body: ApplyRequest = { documents };
     return this.#call("POST", `/v1/apply${applyQuery(how)}`, body);
   }
 
-  undo(id: string, how: ApplyHow): Promise<ApplyResponse> {
+  undo(id: string, how: ApplyOptions): Promise<ApplyResponse> {
     return this.#call("POST", `/v1/changes/${encodeURIComponent(id)}/undo${applyQuery(how)}`, {});
   }
 
@@ -273,7 +273,7 @@ export class ServerClient {
     return this.#call("DELETE", `/v1/oidc/sessions/${encodeURIComponent(operator)}`);
   }
 
-  expel(host: string): Promise<ExpelResponse> {
+  expel(host: string): Promise<RemoveHostResponse> {
     return this.#call("DELETE", `/v1/hosts/${encodeURIComponent(host)}`);
   }
 
@@ -330,12 +330,12 @@ export class ServerClient {
     return this.#call("POST", "/v1/watches/calls", { ticket });
   }
 
-  decision(id: string): Promise<DecisionAnswer> {
+  decision(id: string): Promise<DecisionResponse> {
     return this.#call("GET", `/v1/decisions/${encodeURIComponent(id)}`);
   }
 
-  explain(question: ExplainQuestion): Promise<ExplainAnswer> {
-    return this.#call("POST", "/v1/explain", question);
+  explain(query: ExplainQuery): Promise<ExplainResponse> {
+    return this.#call("POST", "/v1/explain", query);
   }
 
   /** Where a browser finds the server's page; fails, in words, if there is none at that address. */
@@ -348,14 +348,14 @@ export class ServerClient {
     );
   }
 
-  members(): Promise<MembersAnswer> {
+  members(): Promise<MembersResponse> {
     return this.#call("GET", "/v1/members");
   }
 
   async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
-    const answer = await this.#exchange(method, path, body);
-    if (answer.operatorExpires !== undefined) this.#warnOf(answer.operatorExpires);
-    return readAnswer<T>(answer, `${method} ${path}`);
+    const response = await this.#exchange(method, path, body);
+    if (response.operatorExpires !== undefined) this.#warnOf(response.operatorExpires);
+    return parseResponse<T>(response, `${method} ${path}`);
   }
 
   #warnOf(expires: string): void {
@@ -367,7 +367,7 @@ export class ServerClient {
     this.#warn = undefined;
   }
 
-  async #exchange(method: string, path: string, body?: unknown): Promise<Answer> {
+  async #exchange(method: string, path: string, body?: unknown): Promise<HttpResponse> {
     const socket = await dialServer(this.#url, this.#context.caPem, { timeoutMs: this.#timeoutMs });
     const request = {
       method,
@@ -376,7 +376,7 @@ export class ServerClient {
       headers: { authorization: `Bearer ${this.#context.token}` },
       ...(body === undefined ? {} : { body: JSON.stringify(body) }),
     };
-    return exchange(socket, request, this.#timeoutMs ?? ANSWER_TIMEOUT_MS).catch(
+    return exchange(socket, request, this.#timeoutMs ?? RESPONSE_TIMEOUT_MS).catch(
       (error: unknown) => {
         const why = error instanceof Error ? error.message : String(error);
         throw new CommandFailure(
@@ -388,29 +388,29 @@ export class ServerClient {
   }
 }
 
-interface ApplyHow {
+interface ApplyOptions {
   readonly isDryRun?: boolean | undefined;
   readonly isForced?: boolean | undefined;
 }
 
-function applyQuery({ isDryRun, isForced }: ApplyHow): string {
+function applyQuery({ isDryRun, isForced }: ApplyOptions): string {
   const query = [...(isDryRun ? ["dryRun=1"] : []), ...(isForced ? ["force=1"] : [])].join("&");
   return query && `?${query}`;
 }
 
-function readAnswer<T>({ status, body }: Answer, what: string): T {
+function parseResponse<T>({ status, body }: HttpResponse, requestLine: string): T {
   let value: unknown;
   try {
     value = JSON.parse(body);
   } catch {
     throw new CommandFailure(
-      `${what}: the server answered ${status} without JSON`,
+      `${requestLine}: the server answered ${status} without JSON`,
       "is there a config server of this version at that address? compare `meshctl version`",
     );
   }
   if (status >= 200 && status < 300) return value as T; // Both ends are one executable; agent/api says the shape.
   if (isApiError(value)) throw new Refusal(value.error);
-  throw new CommandFailure(`${what}: the server answered ${status}`);
+  throw new CommandFailure(`${requestLine}: the server answered ${status}`);
 }
 
 const isApiError = (value: unknown): value is ApiError =>

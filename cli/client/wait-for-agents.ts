@@ -11,7 +11,7 @@ export interface Arrival {
   readonly agents: number;
   readonly tookMs: number;
   /** Hosts without a session: they get it when they are back. */
-  readonly away: readonly string[];
+  readonly disconnected: readonly string[];
 }
 
 export async function waitForAgents(
@@ -29,8 +29,8 @@ export async function waitForAgents(
     if (refusing.length > 0) throw refused(refusing, version);
     const late = connected.filter((host) => (host.ackedVersion ?? -1) < version);
     if (late.length === 0) {
-      const away = hosts.filter((host) => !host.isConnected).map((host) => host.name);
-      return { agents: connected.length, tookMs, away };
+      const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
+      return { agents: connected.length, tookMs, disconnected };
     }
     if (tookMs >= timeoutMs)
       throw new CommandFailure(

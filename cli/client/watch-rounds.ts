@@ -23,7 +23,7 @@ interface Server {
   failures: number;
   /** Undefined: its last poll succeeded, or it had none yet. */
   failure: string | undefined;
-  isAsked: boolean;
+  isPolling: boolean;
 }
 
 export interface Round {
@@ -32,7 +32,7 @@ export interface Round {
   /** Changes since the last round, for standard error. */
   readonly notes: readonly string[];
   /** Every host answered. */
-  readonly isWhole: boolean;
+  readonly isComplete: boolean;
 }
 
 export class WatchRounds {
@@ -41,9 +41,9 @@ export class WatchRounds {
   readonly #nowMs: () => number;
   readonly #servers = new Map<string, Server>();
   #ticket = "";
-  #answers: WatchedCalls[] = [];
+  #responses: WatchedCalls[] = [];
   #refusal: Refusal | undefined;
-  #answeredMs: number;
+  #respondedAtMs: number;
   /** Hosts that have answered once. */
   readonly #seen = new Set<string>();
   #noted: readonly string[] = [];
@@ -52,7 +52,7 @@ export class WatchRounds {
     this.#context = context;
     this.#request = { ...request, nonce: randomUUID() };
     this.#nowMs = nowMs;
-    this.#answeredMs = nowMs();
+    this.#respondedAtMs = nowMs();
   }
 
   async start(client = new ServerClient(this.#context)): Promise<WatchResponse> {
@@ -65,47 +65,47 @@ export class WatchRounds {
   #learn(servers: WatchResponse["servers"]): void {
     const known = new Set([...this.#servers.values()].flatMap(({ urls }) => urls));
     for (const urls of servers.filter((one) => !one.some((url) => known.has(url))))
-      this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isAsked: false });
+      this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isPolling: false });
   }
 
   /** Waits only for servers that answered last time. A failed server is tried meanwhile, and its answer counts in a later round. */
   async next(): Promise<Round> {
-    const idle = [...this.#servers.values()].filter(({ isAsked }) => !isAsked);
-    const asked = idle.map((server) => ({ isAwaited: !server.failure, done: this.#poll(server) }));
-    await Promise.all(asked.filter((one) => one.isAwaited).map((one) => one.done));
+    const idle = [...this.#servers.values()].filter(({ isPolling }) => !isPolling);
+    const polls = idle.map((server) => ({ isAwaited: !server.failure, done: this.#poll(server) }));
+    await Promise.all(polls.filter((one) => one.isAwaited).map((one) => one.done));
     if (this.#refusal !== undefined) throw this.#refusal;
-    const hosts = this.#answers.splice(0).flatMap((answer) => answer.hosts);
-    if (this.#nowMs() - this.#answeredMs > SILENCE_MS_MAX)
+    const hosts = this.#responses.splice(0).flatMap((response) => response.hosts);
+    if (this.#nowMs() - this.#respondedAtMs > SILENCE_MS_MAX)
       throw new CommandFailure(
         "no config server has answered for a minute",
         this.#failures().join("\n"),
       );
-    const answered = hosts.filter((one) => "calls" in one);
-    const events = answered.flatMap((one) => this.#eventsOf(one));
-    for (const { host } of answered) this.#seen.add(host);
-    const { states, isWhole } = this.#coverage(hosts);
+    const responding = hosts.filter((one) => "calls" in one);
+    const events = responding.flatMap((one) => this.#eventsOf(one));
+    for (const { host } of responding) this.#seen.add(host);
+    const { states, isComplete } = this.#coverage(hosts);
     const notes = [...states.filter((state) => !this.#noted.includes(state)), ...events];
     this.#noted = states;
-    const calls = answered.flatMap(({ host, calls }) =>
+    const calls = responding.flatMap(({ host, calls }) =>
       calls.map((call): AccessRecord => ({ ...call, host })),
     );
     const timeOf = (call: AccessRecord): string => `${call["start_time"]}`;
-    return { calls: calls.sort((a, b) => timeOf(a).localeCompare(timeOf(b))), notes, isWhole };
+    return { calls: calls.sort((a, b) => timeOf(a).localeCompare(timeOf(b))), notes, isComplete };
   }
 
   /** Never rejects. */
   async #poll(server: Server): Promise<void> {
     const url = server.urls[server.failures % server.urls.length] ?? "";
-    server.isAsked = true;
+    server.isPolling = true;
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
-      const answer = await client.watchedCalls(this.#ticket).catch(async (cause: unknown) => {
+      const response = await client.watchedCalls(this.#ticket).catch(async (cause: unknown) => {
         if (!(cause instanceof Refusal) || cause.code !== "watch_expired") throw cause;
         return client.watchedCalls((await this.start(client)).ticket);
       });
-      this.#answers.push(answer);
-      this.#answeredMs = this.#nowMs();
-      this.#learn(answer.servers);
+      this.#responses.push(response);
+      this.#respondedAtMs = this.#nowMs();
+      this.#learn(response.servers);
       server.failure = undefined;
     } catch (cause) {
       // Another server may lag behind a new token or service, so its first refusals are not final.
@@ -114,7 +114,7 @@ export class WatchRounds {
       server.failure = cause instanceof Error ? cause.message : String(cause);
       server.failures++;
     }
-    server.isAsked = false;
+    server.isPolling = false;
   }
 
   #failures(): string[] {
@@ -135,11 +135,11 @@ export class WatchRounds {
     ];
   }
 
-  #coverage(hosts: readonly HostCalls[]): { states: string[]; isWhole: boolean } {
+  #coverage(hosts: readonly HostCalls[]): { states: string[]; isComplete: boolean } {
     const byHost = Map.groupBy(hosts, ({ host }) => host);
-    const reports = [...byHost].map(([host, answers]) => ({
+    const reports = [...byHost].map(([host, results]) => ({
       host,
-      ...reportOf(answers, this.#request),
+      ...reportOf(results, this.#request),
     }));
     const covered = reports.filter(({ isCovered }) => isCovered).length;
     const problems = [...Map.groupBy(reports, ({ problem }) => problem)].flatMap(
@@ -147,26 +147,26 @@ export class WatchRounds {
         problem === undefined ? [] : `${named(some.map(({ host }) => host))}: ${problem}`,
     );
     const failures = this.#failures();
-    const isWhole = covered === byHost.size && (covered > 0 || failures.length === 0);
+    const isComplete = covered === byHost.size && (covered > 0 || failures.length === 0);
     const summary = `covering ${covered} of ${byHost.size} hosts`;
-    return { states: [summary, ...problems, ...(isWhole ? [] : failures)], isWhole };
+    return { states: [summary, ...problems, ...(isComplete ? [] : failures)], isComplete };
   }
 }
 
 const FINAL = ["unauthorized", "forbidden", "read_only", "unknown_name"];
 
 /** `answers`: of all servers, about one host. */
-function reportOf(answers: readonly HostCalls[], { kind }: WatchRequest) {
-  const answer = answers.find((one) => "calls" in one);
-  if (answer === undefined) {
-    const [error] = answers.flatMap((one) => ("error" in one && one.error) || []);
+function reportOf(results: readonly HostCalls[], { kind }: WatchRequest) {
+  const response = results.find((one) => "calls" in one);
+  if (response === undefined) {
+    const [error] = results.flatMap((one) => ("error" in one && one.error) || []);
     const reason = error ?? "its agent has no session with a server that answers here";
     return { isCovered: false, problem: `not covered: ${reason}` };
   }
-  if (kind === "logs" && !answer.isLogged)
+  if (kind === "logs" && !response.isLogged)
     return { isCovered: true, problem: "the access log is off; `meshctl tap` needs none" };
   const unseen = "connections that stayed in an old process after an upgrade are not covered";
-  return { isCovered: true, problem: answer.unseenConnections > 0 ? unseen : undefined };
+  return { isCovered: true, problem: response.unseenConnections > 0 ? unseen : undefined };
 }
 
 function named(hosts: readonly string[]): string {

@@ -8,8 +8,8 @@ export const addDemo: AddCommand = (program, { setExitCode }) => {
     .helpOption(false)
     .allowUnknownOption()
     .argument("[options...]")
-    .action(async (words: string[]) => {
+    .action(async (args: string[]) => {
       const { demo } = await import("../demo/command.ts");
-      setExitCode(await demo(words));
+      setExitCode(await demo(args));
     });
 };

@@ -4,17 +4,17 @@ import { suggest } from "../../agent/api/schema/suggest.ts";
 import { usage } from "../base/failure.ts";
 
 /** Also `PLURAL.GROUP`, as kubectl takes it. */
-const wordsOf = (kind: Kind): string[] => {
-  const { called = kind, group, plural, shortNames } = KINDS[kind];
+const spellingsOf = (kind: Kind): string[] => {
+  const { documentKind: called = kind, group, plural, shortNames } = KINDS[kind];
   const ofGroup = `${called === kind ? plural : `${called.toLowerCase()}s`}.${group}`;
   return [kind.toLowerCase(), plural, ofGroup, ...shortNames];
 };
 
 export function parseKind(word: string): Kind {
   const wanted = word.toLowerCase();
-  const kind = KIND_NAMES.find((name) => wordsOf(name).includes(wanted));
+  const kind = KIND_NAMES.find((name) => spellingsOf(name).includes(wanted));
   if (kind !== undefined) return kind;
-  const near = suggest(wanted, KIND_NAMES.flatMap(wordsOf));
+  const near = suggest(wanted, KIND_NAMES.flatMap(spellingsOf));
   throw usage(
     `${JSON.stringify(word)} is no kind of resource${near === undefined ? "" : `; did you mean ${near}?`}`,
     `known are ${KIND_NAMES.map((name) => KINDS[name].plural).join(", ")}`,

@@ -17,7 +17,11 @@ export interface FromFiles {
 /** All of them, with every problem of every file. */
 export async function readFiles(paths: readonly string[], terminal: Terminal): Promise<FromFiles> {
   if (paths.length === 0) throw usage("which file?", "give -f FILE, -f DIRECTORY or -f -");
-  const { readResources, findTwice, locateProblem } = await import("../../agent/api/read-yaml.ts");
+  const {
+    readResources,
+    findDuplicates: findTwice,
+    locateProblem,
+  } = await import("../../agent/api/read-yaml.ts");
   const read = [];
   for (const file of paths.flatMap(filesOf)) {
     const text = file === "-" ? await terminal.readStdin() : readText(file);
@@ -26,8 +30,8 @@ export async function readFiles(paths: readonly string[], terminal: Terminal): P
   const resources = read.flatMap((r) => r.resources);
   const problems = read.flatMap((r) => r.problems);
   if (read.length > 1) problems.push(...findTwice(resources, "the given files"));
-  const places = new Map(read.flatMap((r) => [...r.places]));
-  return { resources, problems, locate: (problem) => locateProblem(problem, places) };
+  const locations = new Map(read.flatMap((r) => [...r.locations]));
+  return { resources, problems, locate: (problem) => locateProblem(problem, locations) };
 }
 
 /** Those that are to be sent: tells warnings, and fails on errors with all of them. */
@@ -37,7 +41,7 @@ export async function readValidFiles(
 ): Promise<FromFiles> {
   const read = await readFiles(paths, terminal);
   const { resources, problems } = read;
-  await tellProblems(problems, terminal);
+  await printProblems(problems, terminal);
   const errors = problems.filter((p) => p.severity === "error").length;
   if (errors > 0)
     throw new CommandFailure(
@@ -52,7 +56,7 @@ export async function readValidFiles(
   return read;
 }
 
-export async function tellProblems(
+export async function printProblems(
   problems: readonly Problem[],
   terminal: Terminal,
 ): Promise<void> {

@@ -3,8 +3,8 @@ import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.t
 import type { Terminal } from "../base/terminal.ts";
 import { clean } from "../output/output.ts";
 
-export function warnOfRevokedGroupTokens(terminal: Terminal, answer: RevokedGroupTokens): void {
-  for (const group of (answer.groupsThatLostTokens ?? []).map(clean))
+export function warnOfRevokedGroupTokens(terminal: Terminal, response: RevokedGroupTokens): void {
+  for (const group of (response.groupsThatLostTokens ?? []).map(clean))
     terminal.err(
       `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl token create --group ${group}\` and update the launch template`,
     );

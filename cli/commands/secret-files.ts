@@ -46,7 +46,7 @@ export async function readSecrets(text: string, file: string): Promise<readonly 
   const secrets = values
     .filter(isMapping)
     .filter(
-      ({ kind, data }) => kind === "Secret" || (kind === "ConfigMap" && hasAuthorities(data)),
+      ({ kind, data }) => kind === "Secret" || (kind === "ConfigMap" && hasCaCertificates(data)),
     );
   if (secrets.length === 0)
     throw new CommandFailure(
@@ -56,7 +56,7 @@ export async function readSecrets(text: string, file: string): Promise<readonly 
   return secrets.map((secret) => readSecret(secret, file));
 }
 
-const hasAuthorities = (data: unknown): boolean =>
+const hasCaCertificates = (data: unknown): boolean =>
   isMapping(data) && KEYS.authorities.some((key) => typeof data[key] === "string");
 
 function readSecret(secret: { readonly [name: string]: unknown }, file: string): NamedCredential {

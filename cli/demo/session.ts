@@ -90,14 +90,14 @@ async function untilOver(
   interrupted: Promise<void>,
 ): Promise<number> {
   const story = run(makeDemo, progress, interrupted);
-  const told = story.catch((cause: unknown) => {
+  const finished = story.catch((cause: unknown) => {
     const demo = demos.at(-1);
     if (demo?.lab.isDown === true) return INTERRUPTED;
     progress.line(`The demo failed: ${cause instanceof Error ? cause.message : String(cause)}`);
     demo?.keepLogs();
     return 1;
   });
-  const code = await Promise.race([told, interrupted.then(() => (isCheck ? INTERRUPTED : 0))]);
+  const code = await Promise.race([finished, interrupted.then(() => (isCheck ? INTERRUPTED : 0))]);
   if (code === 1 && keepsFailed) {
     progress.line("Everything is left running (--keep); Ctrl-C removes it.");
     await interrupted;

@@ -8,12 +8,12 @@ import { startLoad } from "./lab/programs.ts";
 import type { Progress } from "./lab/progress.ts";
 import { EXAMPLES, LOGS } from "./lab/run-directory.ts";
 import { addressOf, HOSTS, hostNamed, SERVER_HOST } from "./parts/layout.ts";
-import { type LoadCounts, TELLS_EVERY_MS } from "./parts/load.ts";
+import { type LoadCounts, REPORT_INTERVAL_MS } from "./parts/load.ts";
 import { IS_ROOTLESS } from "./parts/privileges.ts";
 
 /** Time over which the shares of the versions are told, and between two lines where there is no terminal. */
 const SHARES_OVER_MS = 10_000;
-const SHARES_OVER = SHARES_OVER_MS / TELLS_EVERY_MS;
+const SHARES_OVER = SHARES_OVER_MS / REPORT_INTERVAL_MS;
 /** Pages a second: enough to see shares move, little enough to be forgotten. */
 const LOAD_RATE = 10;
 
@@ -46,16 +46,16 @@ export async function tour(
   });
   progress.line("");
   progress.line(`Try, in another terminal (resources and logs: ${EXAMPLES}, ${LOGS}):`);
-  for (const [command, what] of SUGGESTIONS)
-    progress.line(`  ${colors.green(`${meshctl} ${command}`)}\n      ${colors.dim(what)}`);
-  for (const [command, what] of [
+  for (const [command, description] of SUGGESTIONS)
+    progress.line(`  ${colors.green(`${meshctl} ${command}`)}\n      ${colors.dim(description)}`);
+  for (const [command, description] of [
     [`curl -s ${url} -H 'end-user: jason'`, "the page as jason sees it"],
     [
       `curl -s --unix-socket ${adminSocketOf(hostNamed("web"))} http://agent/metrics`,
       "what web's agent counts, under Istio's names",
     ],
   ])
-    progress.line(`  ${colors.green(`${command}`)}\n      ${colors.dim(`${what}`)}`);
+    progress.line(`  ${colors.green(`${command}`)}\n      ${colors.dim(`${description}`)}`);
   progress.line("");
   progress.line(
     "A gentle load runs that never tries twice. Ctrl-C ends it and removes everything.",
@@ -72,7 +72,7 @@ async function dashboardUrl({ operator }: Demo): Promise<string> {
   return url;
 }
 
-const SUGGESTIONS: readonly (readonly [command: string, what: string])[] = [
+const SUGGESTIONS: readonly (readonly [command: string, description: string])[] = [
   ["status", "hosts, versions and certificates"],
   ["top", "who calls whom: rate, success, latency, mTLS"],
   [
@@ -105,15 +105,15 @@ async function showLoad(
   const { stdout } = child;
   if (stdout === null) throw new Error("the load has no output");
   const seen: LoadCounts[] = [];
-  let told = 0;
+  let updates = 0;
   createInterface({ input: stdout }).on("line", (line) => {
     seen.push(JSON.parse(line) as LoadCounts);
     const [before, now] = [seen[0], seen.at(-1)];
     if (seen.length > SHARES_OVER) seen.shift();
     if (before === undefined || now === undefined) return;
     // What is no terminal gets a line now and then.
-    told += 1;
-    if (process.stdout.isTTY || told % SHARES_OVER === 0) progress.status(describe(now, before));
+    updates += 1;
+    if (process.stdout.isTTY || updates % SHARES_OVER === 0) progress.status(describe(now, before));
   });
   await interrupted;
   progress.clear();
@@ -126,7 +126,9 @@ export function describe(now: LoadCounts, before: LoadCounts): string {
     .sort();
   const pages = fresh.reduce((sum, [, times]) => sum + times, 0);
   const shares = fresh.map(([version, n]) => `${version} ${Math.round((100 * n) / (pages || 1))}%`);
-  const failures = Object.entries(now.failures).map(([what, times]) => `${times} ${what}`);
+  const failures = Object.entries(now.failures).map(
+    ([description, times]) => `${times} ${description}`,
+  );
   const bad = failures.length === 0 ? colors.green("0 failures") : colors.red(failures.join(", "));
   return `load: ${now.keptAlive + now.fresh} pages (${now.fresh} on fresh connections), ${now.echoed} echoes, ${bad}; reviews now ${shares.join(", ")}`;
 }

@@ -32,32 +32,32 @@ export interface Finding {
 }
 
 /** Why something could not be looked at. */
-export interface Unseen {
+export interface NotChecked {
   readonly why: string;
   readonly next: string;
 }
 
-export interface Teller {
+export interface FindingFactory {
   ok(check: string, found: string): Finding;
   warning(check: string, found: string, next: string): Finding;
   error(check: string, found: string, next: string): Finding;
-  unseen(check: string, what: string, unseen: Unseen): Finding;
+  unseen(check: string, subject: string, unseen: NotChecked): Finding;
 }
 
-export const tellerOf = (group: Group): Teller => ({
+export const findingsFor = (group: Group): FindingFactory => ({
   ok: (check, found) => ({ group, check, level: "ok", found }),
   warning: (check, found, next) => ({ group, check, level: "warning", found, next }),
   error: (check, found, next) => ({ group, check, level: "error", found, next }),
-  unseen: (check, what, { why, next }) => ({
+  unseen: (check, subject, { why, next }) => ({
     group,
     check,
     level: "warning",
-    found: `${what} could not be looked at: ${why}`,
+    found: `${subject} could not be looked at: ${why}`,
     next,
   }),
 });
 
-export const AS_ROOT: Unseen = { why: "only root may", next: "sudo meshctl check" };
+export const AS_ROOT: NotChecked = { why: "only root may", next: "sudo meshctl check" };
 
 export interface Counts {
   readonly ok: number;

@@ -11,7 +11,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { AS_ROOT, type Unseen } from "./finding.ts";
+import { AS_ROOT, type NotChecked } from "./finding.ts";
 
 export interface FileMode {
   readonly path: string;
@@ -20,7 +20,7 @@ export interface FileMode {
   readonly mode: number;
 }
 
-export interface HeldCertificate {
+export interface StoredCertificate {
   readonly identity: string;
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
@@ -37,7 +37,7 @@ export interface HostFiles {
   readonly roots: readonly Root[];
   /** Of those that can be read. */
   readonly rootsPem: string;
-  readonly certificates: readonly HeldCertificate[];
+  readonly certificates: readonly StoredCertificate[];
   /** The host's own; undefined: none that can be used. */
   readonly own: { readonly cert: string; readonly key: string } | undefined;
   /** Files that are not what they should be. */
@@ -53,7 +53,7 @@ const FILE_BYTES_MAX = 1_048_576;
 const HOST_ACCOUNT = "/ns/ironmesh-system/sa/host.";
 
 /** Undefined: this host has not joined. */
-export function readHostFiles(stateDir: string): Result<HostFiles, Unseen> | undefined {
+export function readHostFiles(stateDir: string): Result<HostFiles, NotChecked> | undefined {
   try {
     if (statSync(join(stateDir, "host.json"), { throwIfNoEntry: false }) === undefined)
       return undefined;
@@ -83,7 +83,7 @@ function readAll(stateDir: string): HostFiles {
   const directory = join(stateDir, "identities");
   const names = readdirSync(directory).filter((name) => name.endsWith(".json"));
   const identities = names.flatMap((name) => identityIn(join(directory, name), damaged));
-  const certificates = identities.map((one) => judge(one, roots));
+  const certificates = identities.map((one) => validate(one, roots));
   const flawed = new Set(
     certificates.flatMap((one) => (one.flaw === undefined ? [] : one.identity)),
   );
@@ -161,7 +161,7 @@ function certificatesIn(pem: string): readonly X509Certificate[] {
 }
 
 /** Chain, key and name; whether it is over is for the checks, which know the time. */
-function judge({ identity, certificates, keyPem }: Identity, roots: readonly X509Certificate[]) {
+function validate({ identity, certificates, keyPem }: Identity, roots: readonly X509Certificate[]) {
   const chain = certificates.flatMap(certificatesIn);
   const [leaf] = chain;
   if (leaf === undefined)

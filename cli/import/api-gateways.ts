@@ -1,6 +1,6 @@
 // API gateways with their http-route and tcp-route entries. They become VirtualServices, because Consul matches prefixes
 // by bytes and names no ports, unlike the Gateway API. https://developer.hashicorp.com/consul/docs/reference/config-entry/api-gateway
-import { wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target, timeoutOf, UNMATCHED } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";
@@ -41,7 +41,7 @@ export function writeApiGateways(traffic: Traffic): void {
   ];
   const gateways = draft.entries.of("api-gateway");
   const used = new Set(gateways.flatMap((gateway) => writeApiGateway(traffic, gateway, all)));
-  for (const one of all) if (!used.has(one)) one.entry.tell("Parents", UNATTACHED);
+  for (const one of all) if (!used.has(one)) one.entry.report("Parents", UNATTACHED);
   for (const kind of ["inline-certificate", "file-system-certificate"] as const)
     for (const [name, entry] of draft.entries.of(kind)) credentialOf(entry, "", name);
 }
@@ -56,7 +56,7 @@ function writeApiGateway(
   const limits = new Map<string, UpstreamLimits>();
   const tlsLimits = readTlsLimits(entry.child("TLS"));
   const listeners = entry.children("Listeners");
-  const isGuarded = protectionsIn(entry, ["ExtAuthz"]) || entry.hasUnknown(false);
+  const isProtected = protectionsIn(entry, ["ExtAuthz"]) || entry.hasUnknown(false);
   const used = listeners.flatMap((listener, i) => {
     const [name, port] = [listener.text("Name"), listener.number("Port")];
     const isTcp = listener.oneOf("Protocol", ["tcp", "http", "http2", "grpc"]) === "tcp";
@@ -66,8 +66,8 @@ function writeApiGateway(
     const sites = sitesOf(listener, attached, tlsOf(listener.child("TLS"), tlsLimits));
     for (const service of servicesIn(sites.flatMap(({ routes }) => routes)))
       limits.set(service, common);
-    if (protectionsIn(listener, ["Override", "Default"]) || isGuarded || listener.hasUnknown())
-      listener.tell("", LISTENER_LEFT_OUT);
+    if (protectionsIn(listener, ["Override", "Default"]) || isProtected || listener.hasUnknown())
+      listener.report("", LISTENER_LEFT_OUT);
     else writeListener(traffic, { gateway, port, name: labelOf(`${i}-${name}`), isTcp, sites });
     return attached;
   });
@@ -94,8 +94,8 @@ function tlsOf(tls: Fields, inherited: object): object | undefined {
 function sitesOf(listener: Fields, attached: readonly Attached[], tls: object | undefined): Site[] {
   const own = listener.text("Hostname").toLowerCase() || "*";
   const narrowed = (host: string): string[] => {
-    if (host === own || wildcardHolds(own, host)) return [host];
-    return wildcardHolds(host, own) ? [own] : [];
+    if (host === own || wildcardMatches(own, host)) return [host];
+    return wildcardMatches(host, own) ? [own] : [];
   };
   const hostsOf = ({ hosts, isTcp }: Attached): string[] =>
     isTcp ? ["*"] : (filled(hosts) ?? [own]).flatMap(narrowed);
@@ -151,10 +151,10 @@ function readRule(traffic: Traffic, rule: Fields): Ranked[] {
     retries: readRetries(filters.child("RetryFilter")),
     headers: editsOf(rule),
   };
-  const guarded = [filters, ...inner].filter((one) => protectionsIn(one, PROTECTIONS));
+  const protectedFilters = [filters, ...inner].filter((one) => protectionsIn(one, PROTECTIONS));
   // A closed rule keeps its place, so that no wider rule gets its requests.
-  const isClosed = guarded.length > 0 || filters.hasUnknown();
-  if (isClosed) rule.tell("", RULE_CLOSED);
+  const isClosed = protectedFilters.length > 0 || filters.hasUnknown();
+  if (isClosed) rule.report("", RULE_CLOSED);
   const route = { ...action, targets: isClosed ? [] : targets };
   const matches = rule.children("Matches");
   if (matches.length === 0) return [{ route, rank: [0, 0, 0] }];
@@ -163,7 +163,7 @@ function readRule(traffic: Traffic, rule: Fields): Ranked[] {
     const rank = [written.path?.value.length ?? 0, written.headers.length, written.query.length];
     const match = fields.hasUnknown() ? undefined : matchOf(written);
     if (match === undefined && !isClosed) {
-      fields.tell("", UNMATCHED);
+      fields.report("", UNMATCHED);
       return [];
     }
     const wider = match ?? matchOf({ ...written, headers: [], query: [] }) ?? {};
@@ -174,7 +174,7 @@ function readRule(traffic: Traffic, rule: Fields): Ranked[] {
 function readMatch(match: Fields): WrittenMatch {
   const comparisonOf = (fields: Fields): Comparison => ({
     name: fields.text("Name"),
-    way: fields.oneOf("Match", ["exact", "prefix", "suffix", "regex", "present"]),
+    matchType: fields.oneOf("Match", ["exact", "prefix", "suffix", "regex", "present"]),
     value: fields.text("Value"),
     isInverted: fields.flag("Invert"),
   });
@@ -187,21 +187,21 @@ function readMatch(match: Fields): WrittenMatch {
   };
 }
 
-const GUARD_FIRST =
+const PROTECT_FIRST =
   "protect the gateway by a RequestAuthentication and policies, remove the field, and import again";
 const PROTECTION: Advice = [
   "refuses",
   "checks of tokens and outside authorities at a gateway are not imported",
-  GUARD_FIRST,
+  PROTECT_FIRST,
 ];
 const LISTENER_LEFT_OUT: Advice = [
   "refuses",
   "the listener is left out, because it has a protection or an unknown field",
-  GUARD_FIRST,
+  PROTECT_FIRST,
 ];
 const RULE_CLOSED: Advice = [
   "refuses",
   "the rule answers 403, because it has a protection or an unknown filter",
-  GUARD_FIRST,
+  PROTECT_FIRST,
 ];
 const UNATTACHED: Advice = ["unused", "no listener of the input takes this route", NO_ACTION];

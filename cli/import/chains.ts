@@ -90,11 +90,11 @@ export class Chains {
     const targets = splits.flatMap((split) => {
       const [next, part] = [split.text("Service") || service, split.text("ServiceSubset")];
       const [headers, weight] = [readHeaders(split), split.number("Weight") / 100];
-      const follow = (): Target[] =>
+      const expand = (): Target[] =>
         next === service
           ? [this.#resolve(next, part)]
           : this.targetsOf(next, part, [...above, service]);
-      return (this.isLocal(split) ? follow() : [REMOTE]).map((one) => ({
+      return (this.isLocal(split) ? expand() : [REMOTE]).map((one) => ({
         ...one,
         share: one.share * weight,
         headers: mergeEdits(one.headers, headers),
@@ -115,7 +115,7 @@ export class Chains {
     const { entries, input } = this.#draft;
     const isHere = ["", input.datacenter].includes(reference.text("Datacenter"));
     if (entries.isLocal(reference) && isHere) return true;
-    reference.tell("", ELSEWHERE);
+    reference.report("", ELSEWHERE);
     return false;
   }
 
@@ -133,7 +133,7 @@ export class Chains {
     };
     if (match !== undefined && !route.child("Match").hasUnknown())
       return [{ match: filled(match), ...action }];
-    route.tell("Match", UNMATCHED);
+    route.report("Match", UNMATCHED);
     return [];
   }
 

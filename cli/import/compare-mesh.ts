@@ -22,11 +22,11 @@ const lossOf = (entry: string, [effect, reason, next]: Advice, path = ""): Loss 
 /** `held`: all resources of the mesh. `namespace`: that of the import. */
 export function compareMesh(
   { resources, services }: Imported,
-  held: readonly ResourceDocument[],
+  stored: readonly ResourceDocument[],
   namespace: string,
 ): Loss[] {
   const written = new Set(resources.map(refOf));
-  const workloads = held.filter(
+  const workloads = stored.filter(
     ({ kind, metadata }) => kind === "Workload" && metadata.namespace === namespace,
   );
   const expected = new Map(services.map((one) => [one.name, one]));
@@ -36,7 +36,7 @@ export function compareMesh(
   );
   const undeclared = services.filter((one) => one.isDestination && !declared.has(one.name));
   return [
-    ...held.flatMap((one) => compareResource(one, written.has(refOf(one)), namespace)),
+    ...stored.flatMap((one) => compareResource(one, written.has(refOf(one)), namespace)),
     ...workloads.flatMap((one) => compareWorkload(one, expected, isWide)),
     ...undeclared.map(({ name }) =>
       lossOf(`service/${name}`, [
@@ -48,25 +48,29 @@ export function compareMesh(
   ];
 }
 
-function compareResource(held: ResourceDocument, isWritten: boolean, namespace: string): Loss[] {
-  const { kind, metadata } = held;
-  const tell = (...advice: Advice): Loss[] => [lossOf(titleOf(held), advice)];
+function compareResource(stored: ResourceDocument, isWritten: boolean, namespace: string): Loss[] {
+  const { kind, metadata } = stored;
+  const report = (...advice: Advice): Loss[] => [lossOf(titleOf(stored), advice)];
   const isImported = metadata.labels?.[ORIGIN_LABEL] === "consul";
   if (isWritten)
     return isImported
       ? []
-      : tell("differs", "applying replaces this hand-written resource", "merge or rename it first");
+      : report(
+          "differs",
+          "applying replaces this hand-written resource",
+          "merge or rename it first",
+        );
   const isAllow =
     kind === "AuthorizationPolicy" &&
-    ((held.spec as AuthorizationPolicySpec).action ?? "ALLOW") === "ALLOW";
+    ((stored.spec as AuthorizationPolicySpec).action ?? "ALLOW") === "ALLOW";
   if (isImported && metadata.namespace === namespace)
-    return tell(
+    return report(
       isAllow ? "opens" : "differs",
       "an earlier import wrote this resource, and this import does not",
       `meshctl delete ${kind.toLowerCase()} ${metadata.name} -n ${namespace}`,
     );
   return isAllow && [namespace, ROOT_NAMESPACE].includes(metadata.namespace)
-    ? tell("opens", "this ALLOW policy adds its callers to the imported ones", "check its rules")
+    ? report("opens", "this ALLOW policy adds its callers to the imported ones", "check its rules")
     : [];
 }
 
@@ -77,20 +81,20 @@ function compareWorkload(
 ): Loss[] {
   const { serviceAccount, services = [], process } = readWorkload(workload);
   const found: Loss[] = [];
-  const tell = (path: string, ...advice: Advice): void =>
+  const report = (path: string, ...advice: Advice): void =>
     void found.push(lossOf(titleOf(workload), advice, path));
   if (
     expected.get(serviceAccount)?.needsLabel &&
     workload.metadata.labels?.["app"] !== serviceAccount
   )
-    tell(
+    report(
       "metadata.labels",
       "differs",
       "imported resources select this Workload by a label that it lacks",
       `add \`app: ${serviceAccount}\``,
     );
   if (isWide && process?.agent && !expected.has(serviceAccount))
-    tell(
+    report(
       "spec.process",
       "refuses",
       `the import does not know this gateway, and the policy ${NAMESPACE_POLICY} refuses its clients`,
@@ -100,14 +104,14 @@ function compareWorkload(
     const path = `spec.services[${i}]`;
     const wanted = expected.get(name);
     if (wanted === undefined && isWide)
-      tell(
+      report(
         path,
         "refuses",
         `the import does not know ${name}, and the policy ${NAMESPACE_POLICY} holds for it`,
         "write an ALLOW policy for it, or import with --scope services",
       );
     if (wanted !== undefined && serviceAccount !== name)
-      tell(
+      report(
         "spec.serviceAccount",
         "opens",
         `${name} calls as ${serviceAccount}, so it gets that account's rights and avoids its own denies`,
@@ -115,7 +119,7 @@ function compareWorkload(
       );
     const protocol = wanted?.protocol;
     if (protocol && !ports.some((port) => isSameProtocol(port.protocol ?? "", protocol)))
-      tell(path, "differs", `no port has the protocol ${protocol}`, "declare it on the port");
+      report(path, "differs", `no port has the protocol ${protocol}`, "declare it on the port");
   }
   return found;
 }

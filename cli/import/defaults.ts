@@ -34,9 +34,9 @@ export class Defaults {
       this.#read(name, entry, entry);
       writeRateLimits(draft, name, entry.child("RateLimits").child("InstanceLevel"));
     }
-    for (const [name, { isGuarded }] of draft.input.catalog ?? []) {
-      if (!isGuarded) continue;
-      draft.tell(`sidecar/${name}`, CLOSED);
+    for (const [name, { isProtected }] of draft.input.catalog ?? []) {
+      if (!isProtected) continue;
+      draft.report(`sidecar/${name}`, CLOSED);
       this.closed.add(name);
     }
     for (const [, entry] of draft.entries.of("mesh")) writeMesh(draft, entry);
@@ -55,9 +55,9 @@ export class Defaults {
     const protocol = config.oneOf("Protocol", PROTOCOLS);
     const mtls = entry.oneOf("MutualTLSMode", ["", "strict", "permissive"]);
     this.#own.set(service, { protocol, mtls });
-    if (mtls === "permissive") entry.tell("MutualTLSMode", PLAINTEXT);
+    if (mtls === "permissive") entry.report("MutualTLSMode", PLAINTEXT);
     if (protocol !== "")
-      config.tell("Protocol", [
+      config.report("Protocol", [
         "todo",
         "a Workload declares the protocol of each port",
         `write \`protocol: ${protocol.toUpperCase()}\` there`,
@@ -116,7 +116,7 @@ function writeMesh(draft: Draft, entry: Fields): void {
   const redirect = entry.child("TransparentProxy");
   const isRegistryOnly = redirect.flag("MeshDestinationsOnly");
   if (isRegistryOnly)
-    redirect.tell("MeshDestinationsOnly", [
+    redirect.report("MeshDestinationsOnly", [
       "opens",
       "by default agents redirect only declared traffic, so other destinations stay reachable",
       "start agents with `--mode all`",
@@ -131,7 +131,7 @@ function writeMesh(draft: Draft, entry: Fields): void {
   });
   if (spec === undefined) return;
   draft.add("MeshConfig", MESH_CONFIG_NAME, spec, ROOT_NAMESPACE);
-  entry.tell("", [
+  entry.report("", [
     "todo",
     "the mesh has one MeshConfig, and applying this one replaces it",
     "merge both by hand if the mesh already has one",
@@ -142,13 +142,13 @@ function normalizationOf(fields: Fields): string | undefined {
   const merges = fields.flag("MergeSlashes");
   const isOff = fields.flag("InsecureDisablePathNormalization");
   if (isOff)
-    fields.tell("InsecureDisablePathNormalization", [
+    fields.report("InsecureDisablePathNormalization", [
       "differs",
       "paths are still normalised, because a deny could be bypassed otherwise",
       "set pathNormalization NONE in the MeshConfig if an app needs raw paths",
     ]);
   if (!["", "ALLOW"].includes(fields.text("HeadersWithUnderscoresAction")))
-    fields.tell("HeadersWithUnderscoresAction", [
+    fields.report("HeadersWithUnderscoresAction", [
       "opens",
       "headers with underscores reach the app",
       "let the app ignore them, or remove them in a VirtualService",
@@ -157,7 +157,7 @@ function normalizationOf(fields: Fields): string | undefined {
   if (["", "IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED"].includes(slashes))
     return merges ? "MERGE_SLASHES" : undefined;
   if (slashes !== "UNESCAPE_AND_FORWARD" || !merges)
-    fields.tell("PathWithEscapedSlashesAction", [
+    fields.report("PathWithEscapedSlashesAction", [
       slashes === "REJECT_REQUEST" ? "opens" : "differs",
       "escaped slashes are decoded and merged before policies read the path",
       "check that the apps accept such paths",

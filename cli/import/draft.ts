@@ -64,7 +64,7 @@ export class Draft {
       );
     this.names.set(name, service);
     if (name !== service)
-      this.tell(`service/${service}`, [
+      this.report(`service/${service}`, [
         "todo",
         `the service is named ${name} here`,
         `use ${name} in its Workload and in its callers`,
@@ -88,7 +88,7 @@ export class Draft {
     return [`consul-${this.nameOf(service)}`, ...parts].join(".");
   }
 
-  tell(entry: string, [effect, reason, next]: Advice): void {
+  report(entry: string, [effect, reason, next]: Advice): void {
     this.losses.push({ effect, entry, path: "", reason, next });
   }
 
@@ -105,7 +105,7 @@ export class Draft {
     const reason = `cannot be written: its ${error.path} ${error.reason}`;
     const next = "change the config entry that it comes from, and import again";
     if (!DISPENSABLE.includes(kind)) throw new CommandFailure(`${kind} ${name} ${reason}`, next);
-    this.tell(`${kind} ${name}`, [kind === "RateLimit" ? "differs" : "refuses", reason, next]);
+    this.report(`${kind} ${name}`, [kind === "RateLimit" ? "differs" : "refuses", reason, next]);
   }
 
   /** In a stable order. */

@@ -45,7 +45,7 @@ export function readExternals(draft: Draft, deps: Deps): ReadonlyMap<string, Ext
       destination === undefined
         ? [draft.hostOf(service)]
         : writeDestination(draft, service, destination, deps.protocolOf(service));
-    if (callers !== undefined) draft.tell(`service/${service}`, CALLERS_ENFORCE);
+    if (callers !== undefined) draft.report(`service/${service}`, CALLERS_ENFORCE);
     found.set(service, { hosts, tls: link?.tls, callers });
   }
   return found;
@@ -54,13 +54,13 @@ export function readExternals(draft: Draft, deps: Deps): ReadonlyMap<string, Ext
 function readLinks(draft: Draft): ReadonlyMap<string, { readonly tls: object | undefined }> {
   const links = new Map<string, { readonly tls: object | undefined }>();
   for (const [, gateway] of draft.entries.of("terminating-gateway")) {
-    gateway.tell("", NO_GATEWAY);
+    gateway.report("", NO_GATEWAY);
     for (const link of gateway.children("Services")) {
       const name = link.text("Name") || link.fail("Name", "is missing");
       if (!draft.entries.isLocal(link)) link.lose("", OTHER_NAMESPACE);
       else if (links.has(name)) link.lose("", SECOND_GATEWAY);
       else links.set(name, { tls: tlsOf(link) });
-      if (name === ANY_SERVICE && draft.input.catalog === undefined) link.tell("Name", UNLISTED);
+      if (name === ANY_SERVICE && draft.input.catalog === undefined) link.report("Name", UNLISTED);
     }
   }
   return links;
@@ -75,11 +75,11 @@ function tlsOf(link: Fields): object | undefined {
   };
   const sni = link.text("SNI") || undefined;
   if (filled(files) === undefined) {
-    if (sni !== undefined) link.tell("SNI", ["unused", "TLS needs a CAFile", NO_ACTION]);
+    if (sni !== undefined) link.report("SNI", ["unused", "TLS needs a CAFile", NO_ACTION]);
     return undefined;
   }
-  link.tell("CAFile", FILES);
-  if (sni === undefined) link.tell("SNI", NO_NAME);
+  link.report("CAFile", FILES);
+  if (sni === undefined) link.report("SNI", NO_NAME);
   return { mode: files.clientCertificate === undefined ? "SIMPLE" : "MUTUAL", ...files, sni };
 }
 
@@ -93,7 +93,7 @@ function callersOf(service: string, deps: Deps): readonly string[] | undefined {
   for (const source of named) {
     const allowsSome = intentions.permissionsOf(source, service).some(isAllow);
     if (allowsSome && !isAllowed(source))
-      intentions.deciding(source, service)?.fields.tell("", L7_OUTSIDE);
+      intentions.deciding(source, service)?.fields.report("", L7_OUTSIDE);
   }
   return sorted([...named, ...services]).filter(
     (source) => source !== ANY_SERVICE && source !== service && isAllowed(source),

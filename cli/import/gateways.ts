@@ -61,7 +61,7 @@ export function writeGateway(
   admitsClients: boolean,
 ): void {
   const name = draft.nameOf(gateway);
-  entry.tell("", [
+  entry.report("", [
     "todo",
     "an agent serves the gateway",
     `declare a Workload with \`process: {agent: true}\`, the label \`app: ${name}\` and the service account ${name}`,
@@ -133,7 +133,7 @@ export function writeIngress(
       const meant = isAll
         ? services.filter((one) => isHttp(traffic, one) && !named.includes(one))
         : [link.text("Name")];
-      if (isAll) link.tell("Name", ["differs", "`*` means only today's services", AGAIN]);
+      if (isAll) link.report("Name", ["differs", "`*` means only today's services", AGAIN]);
       return (chains.isLocal(link) ? meant : []).map((service) => {
         const routes = chains
           .routesOf(service)
@@ -166,7 +166,7 @@ function tlsOf(gateway: string, levels: readonly Fields[]): object | undefined {
 }
 
 function defaultHosts(draft: Draft, link: Fields, service: string): string[] {
-  link.tell("Hosts", [
+  link.report("Hosts", [
     "differs",
     "Consul's default `SERVICE.ingress.*` becomes the names below `ingress.consul`",
     "set Hosts if clients use another domain",

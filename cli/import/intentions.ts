@@ -67,7 +67,7 @@ export class Intentions {
       const others = [...this.sourcesOf(ANY_SERVICE), ANY_SERVICE].filter(
         (source) => !own.some((one) => [source, ANY_SERVICE].includes(one.source)),
       );
-      if (others.some((source) => this.allowsAll(source, name))) entry.tell("JWT", NO_TOKEN);
+      if (others.some((source) => this.allowsAll(source, name))) entry.report("JWT", NO_TOKEN);
     }
   }
 
@@ -95,7 +95,7 @@ export class Intentions {
     if (wide?.source !== source || wideAllows === (defaultVerdict === "allow"))
       return found.permissions;
     if (found.permissions.some((one) => isAllow(one) !== wideAllows))
-      wide.fields.tell("", disputed(source, destination));
+      wide.fields.report("", disputed(source, destination));
     return wideAllows ? found.permissions : wide.permissions;
   }
 
@@ -153,7 +153,7 @@ export class Intentions {
       (source === ANY_SERVICE ? ANY_SOURCE : 0) +
       (isOfAll ? ALL_SOURCES : 0) +
       (isGroup ? GROUP : 0);
-    if (isOfAll) fields.tell(namespaceField, ONE_NAMESPACE);
+    if (isOfAll) fields.report(namespaceField, ONE_NAMESPACE);
     return { source, rank, isGroup, isForeign: fields.text(`${stem}Peer`) !== "" || !isHere };
   }
 
@@ -180,7 +180,7 @@ export class Intentions {
       if (!isGroup || isOpen) return;
       permissions = [always("deny")];
     } else if (fields.hasUnknown(false)) {
-      fields.tell("", UNKNOWN_SOURCE);
+      fields.report("", UNKNOWN_SOURCE);
       permissions = [always("deny")];
     }
     const twin = known.find((one) => one.source === source && one.rank === rank);
@@ -193,7 +193,7 @@ export class Intentions {
   #permissionsIn({ fields, destination, tokens }: Written): readonly Permission[] {
     const listed = fields.children("Permissions");
     if (listed.length === 0)
-      return needing(tokens, [always(fields.oneOf("Action", ["allow", "deny"]))]);
+      return requiringTokens(tokens, [always(fields.oneOf("Action", ["allow", "deny"]))]);
     if (fields.text("Action") !== "") fields.fail("Action", "must not be there beside Permissions");
     if (destination === ANY_SERVICE) fields.fail("Permissions", "need an exact destination");
     if (this.#deps.isTcp(destination)) {
@@ -204,23 +204,23 @@ export class Intentions {
     const permissions = listed.flatMap((one) => readPermission(one, tokensOf));
     // A request that matches no permission gets the default verdict, and not that of the next intention.
     const all = [...permissions, always(this.#draft.input.defaultVerdict)];
-    if (all.every(isAllow)) fields.tell("Permissions", ONLY_ALLOWS);
-    return needing(tokens, all);
+    if (all.every(isAllow)) fields.report("Permissions", ONLY_ALLOWS);
+    return requiringTokens(tokens, all);
   }
 }
 
 /** Every allow also needs one of the tokens. */
-function needing(
+function requiringTokens(
   tokens: readonly RequestSet[] | undefined,
   permissions: readonly Permission[],
 ): readonly Permission[] {
   if (tokens === undefined) return permissions;
-  const guarded = permissions.flatMap((one) =>
+  const withTokens = permissions.flatMap((one) =>
     one.verdict === "deny"
       ? one
       : tokens.map((token) => ({ ...one, requests: [...one.requests, ...token] })),
   );
-  return [...guarded, always("deny")];
+  return [...withTokens, always("deny")];
 }
 
 const disputed = (source: string, destination: string): Advice => [

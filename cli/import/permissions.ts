@@ -1,6 +1,6 @@
 // The L7 permissions of an intention. A condition that policies cannot state is approximated towards refusing:
 // an allow matches fewer requests, and a deny matches more. Consul's semantics are those of agent/xds/rbac.go.
-import { conditionWord, HEADER_WORD } from "../../agent/api/schema/policy-values.ts";
+import { conditionCapability, HEADER_CAPABILITY } from "../../agent/api/schema/policy-values.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Verdict } from "./consul/input.ts";
 import type { Advice } from "./consul/losses.ts";
@@ -38,7 +38,7 @@ export function readPermission(
   const sure = conditionsOf(http, verdict, true);
   const isUnknown = permission.hasUnknown();
   if (isUnknown || (verdict === "deny" && tokens !== undefined))
-    permission.tell(isUnknown ? "" : "JWT", APPROXIMATED[verdict]);
+    permission.report(isUnknown ? "" : "JWT", APPROXIMATED[verdict]);
   // An unknown field could widen the match, as IgnoreCase does.
   if (verdict === "deny") return [{ verdict, requests: isUnknown ? [] : (sure ?? []) }];
   const allowed = sure === undefined || isUnknown ? [] : (tokens ?? [[]]);
@@ -50,15 +50,19 @@ export function readPermission(
 }
 
 /** Undefined: no request is sure to match. */
-function conditionsOf(http: Fields, verdict: Verdict, isTold: boolean): RequestSet | undefined {
+function conditionsOf(
+  http: Fields,
+  verdict: Verdict,
+  reportsLosses: boolean,
+): RequestSet | undefined {
   const found: Condition[] = [];
-  const tell = (fields: Fields, name: string, { fewer, more }: Bounds): void => {
-    if (isTold && fewer !== more) fields.tell(name, APPROXIMATED[verdict]);
+  const report = (fields: Fields, name: string, { fewer, more }: Bounds): void => {
+    if (reportsLosses && fewer !== more) fields.report(name, APPROXIMATED[verdict]);
   };
   const written = matchOf(http, "Path", ["Exact", "Prefix", "Regex"]);
   if (written !== undefined) {
     const path = normalised(written);
-    tell(http, written.name, path);
+    report(http, written.name, path);
     found.push({ key: PATH, patterns: verdict === "allow" ? path.fewer : path.more });
   }
   const methods = http.texts("Methods");
@@ -67,7 +71,7 @@ function conditionsOf(http: Fields, verdict: Verdict, isTold: boolean): RequestS
   if (methods.length > 0) found.push({ key: METHOD, patterns: methods });
   for (const header of http.children("Header")) {
     const { bounds, conditions } = headerOf(header, verdict);
-    tell(header, "", bounds);
+    report(header, "", bounds);
     found.push(...conditions);
   }
   if (found.some(({ patterns, isNot }) => !isNot && patterns.length === 0)) return undefined;
@@ -91,7 +95,7 @@ function headerOf(header: Fields, verdict: Verdict): { bounds: Bounds; condition
   if ((match === undefined) !== isPresent)
     header.fail("", "must have one of Present, Exact, Prefix, Suffix, Contains and Regex");
   // Policies compare the host without regard to case, and Consul does not.
-  if (conditionWord(key) !== HEADER_WORD || name === "host" || ENVOY_HEADER.test(name))
+  if (conditionCapability(key) !== HEADER_CAPABILITY || name === "host" || ENVOY_HEADER.test(name))
     return { bounds: UNKNOWN, conditions: verdict === "allow" ? [{ key, patterns: [] }] : [] };
   if (match === undefined)
     return { bounds: exactly(ANY), conditions: [{ key, patterns: ANY, isNot: isInverted }] };
@@ -103,26 +107,29 @@ function headerOf(header: Fields, verdict: Verdict): { bounds: Bounds; condition
   return { bounds, conditions: [present, { key, patterns, isNot: true }] };
 }
 
-type Way = "Exact" | "Prefix" | "Suffix" | "Contains" | "Regex";
+type MatchType = "Exact" | "Prefix" | "Suffix" | "Contains" | "Regex";
 
 function matchOf(
   fields: Fields,
   stem: string,
-  ways: readonly Way[],
+  matchTypes: readonly MatchType[],
 ): (Bounds & { readonly name: string }) | undefined {
-  const [way, second] = ways.filter((one) => fields.text(stem + one) !== "");
-  if (second !== undefined) fields.fail(stem + second, `must not be there beside ${stem}${way}`);
-  return way && { name: stem + way, ...boundsOf(way, fields.text(stem + way)) };
+  const [matchType, second] = matchTypes.filter((one) => fields.text(stem + one) !== "");
+  if (second !== undefined)
+    fields.fail(stem + second, `must not be there beside ${stem}${matchType}`);
+  return (
+    matchType && { name: stem + matchType, ...boundsOf(matchType, fields.text(stem + matchType)) }
+  );
 }
 
 const exactly = (patterns: readonly string[]): Bounds => ({ fewer: patterns, more: patterns });
 
-function boundsOf(way: Way, text: string): Bounds {
-  if (way === "Regex") return regexBounds(text);
+function boundsOf(matchType: MatchType, text: string): Bounds {
+  if (matchType === "Regex") return regexBounds(text);
   if (SPECIAL.test(text))
-    return way === "Exact" || way === "Prefix" ? beginningWith(text) : UNKNOWN;
-  if (way === "Contains") return { fewer: [`${text}*`, `*${text}`], more: ANY };
-  return exactly([{ Exact: text, Prefix: `${text}*`, Suffix: `*${text}` }[way]]);
+    return matchType === "Exact" || matchType === "Prefix" ? beginningWith(text) : UNKNOWN;
+  if (matchType === "Contains") return { fewer: [`${text}*`, `*${text}`], more: ANY };
+  return exactly([{ Exact: text, Prefix: `${text}*`, Suffix: `*${text}` }[matchType]]);
 }
 
 const beginningWith = (text: string): Bounds => ({

@@ -47,7 +47,7 @@ export function writePolicies(known: Known, services: readonly string[]): boolea
 /** ANY_SERVICE among them means all. */
 export function closedServices({ defaults, intentions }: Known): ReadonlySet<string> {
   for (const entry of intentions.unknown.values())
-    entry.tell("", [
+    entry.report("", [
       "refuses",
       "the entry has an unknown field, so a DENY policy `consul-SERVICE.closed` refuses all calls",
       "remove or correct that field",
@@ -62,7 +62,7 @@ function writeForNamespace(known: Known, isClosed: boolean): boolean {
   const hasIntentions = intentions.destinations().includes(ANY_SERVICE);
   if (isOpen && !isClosed && !hasIntentions) {
     if (draft.input.catalog === undefined)
-      draft.tell("Workloads", [
+      draft.report("Workloads", [
         "todo",
         "a service that no entry names gets no policy, so it admits plaintext, unlike its sidecar",
         "add a service-defaults entry for it, or import from the running Consul",
@@ -71,7 +71,7 @@ function writeForNamespace(known: Known, isClosed: boolean): boolean {
   }
   const { namespace, scope } = draft.options;
   if (scope === "services") {
-    draft.tell("default policy", [
+    draft.report("default policy", [
       "todo",
       "with --scope services, a service that this import does not know admits all callers",
       "import again without --scope when the migration is complete",
@@ -82,7 +82,7 @@ function writeForNamespace(known: Known, isClosed: boolean): boolean {
     isClosed ? [] : sets(known, source, ANY_SERVICE, "allow"),
   );
   addPolicies(draft, NAMESPACE_POLICY, { action: "ALLOW" }, rules);
-  draft.tell("default policy", [
+  draft.report("default policy", [
     "todo",
     `the policy ${NAMESPACE_POLICY} holds for every Workload of the namespace ${namespace}, also those that Consul never knew`,
     "use --scope services or another --namespace if such Workloads exist",
@@ -100,7 +100,7 @@ function sets(
   if (found !== undefined) return found;
   intentions
     .deciding(source, destination)
-    ?.fields.tell("Permissions", [
+    ?.fields.report("Permissions", [
       "refuses",
       `the permissions need more than ${SETS_MAX} rules, so this source is refused`,
       "simplify the permissions, or write the policy by hand",

@@ -3,7 +3,7 @@
 // https://developer.hashicorp.com/consul/api-docs/config
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
-import { type ConsulAnswer, ConsulHttp } from "./consul/consul-http.ts";
+import { ConsulHttp, type ConsulResponse } from "./consul/consul-http.ts";
 import { KINDS } from "./consul/entries.ts";
 import { Fields } from "./consul/fields.ts";
 import type { ConsulInput, Registered, Upstream, Verdict } from "./consul/input.ts";
@@ -19,17 +19,17 @@ const UNKNOWN_KIND = /invalid config entry kind|enterprise[- ](?:only )?feature/
 const RIGHTS =
   'set CONSUL_HTTP_TOKEN to a token with `service_prefix "" { policy = "read" intentions = "read" }`, `node_prefix "" { policy = "read" }`, `agent_prefix "" { policy = "read" }` and `operator = "read"`';
 
-interface Asked {
+interface ReadOptions {
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly datacenter?: string | undefined;
   readonly defaultVerdict?: Verdict | undefined;
 }
 
 /** Sends only GET requests. Throws CommandFailure with the next action. */
-export async function readConsul(asked: Asked): Promise<ConsulInput> {
-  const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = asked.env;
-  const http = new ConsulHttp(asked.env);
-  const api = new Api(http, { dc: asked.datacenter, ns: namespace, partition });
+export async function readConsul(options: ReadOptions): Promise<ConsulInput> {
+  const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = options.env;
+  const http = new ConsulHttp(options.env);
+  const api = new Api(http, { dc: options.datacenter, ns: namespace, partition });
   const agent = await api.optional("/v1/agent/self");
   const config = agent.child("Config");
   const losses = await checkToken(api, config.text("Version"));
@@ -43,16 +43,16 @@ export async function readConsul(asked: Asked): Promise<ConsulInput> {
   // Since 1.9 both endpoints list the same intentions.
   const isLegacy = !entries.some((one) => isMapping(one) && one["Kind"] === "service-intentions");
   const legacy = isLegacy ? await api.list("/v1/connect/intentions") : [];
-  const isLocal = [undefined, config.text("Datacenter")].includes(asked.datacenter);
+  const isLocal = [undefined, config.text("Datacenter")].includes(options.datacenter);
   const all = [...entries, ...legacy];
   const configured = isLocal ? configuredVerdict(agent.child("DebugConfig")) : undefined;
   const found = (await isDeniedByDefault(api, all)) ? "deny" : configured;
   return {
     entries: all.map((value) => ({ value })),
-    defaultVerdict: settle(found, asked.defaultVerdict),
+    defaultVerdict: settle(found, options.defaultVerdict),
     namespace,
     partition,
-    datacenter: asked.datacenter ?? (config.text("Datacenter") || undefined),
+    datacenter: options.datacenter ?? (config.text("Datacenter") || undefined),
     catalog: await readCatalog(api, losses),
     losses,
   };
@@ -71,8 +71,8 @@ class Api {
 
   /** Empty when the token may not read it. */
   async optional(path: string): Promise<Fields> {
-    const answer = await this.http.get(path);
-    return this.fields(path, answer.status === 403 ? {} : this.parse(path, answer));
+    const response = await this.http.get(path);
+    return this.fields(path, response.status === 403 ? {} : this.parse(path, response));
   }
 
   async read(path: string, query: Query = {}): Promise<unknown> {
@@ -81,19 +81,19 @@ class Api {
 
   /** Empty for a kind of config entry that this Consul does not have. */
   async list(path: string, query: Query = {}): Promise<readonly unknown[]> {
-    const answer = await this.#get(path, query);
-    if (answer.status >= 400 && UNKNOWN_KIND.test(answer.text) && !path.endsWith("-defaults"))
+    const response = await this.#get(path, query);
+    if (response.status >= 400 && UNKNOWN_KIND.test(response.text) && !path.endsWith("-defaults"))
       return [];
-    const found = this.parse(path, answer) ?? [];
+    const found = this.parse(path, response) ?? [];
     if (Array.isArray(found)) return found;
     throw this.#unexpected(`${path} with no list`);
   }
 
   fields(path: string, value: unknown): Fields {
-    return new Fields(value, { place: this.http.address, entry: path, losses: [] });
+    return new Fields(value, { location: this.http.address, entry: path, losses: [] });
   }
 
-  parse(path: string, { status, text, isFiltered }: ConsulAnswer): unknown {
+  parse(path: string, { status, text, isFiltered }: ConsulResponse): unknown {
     const at = `Consul at ${this.http.address}`;
     if (isFiltered)
       throw new CommandFailure(`${at} hides a part of ${path} from the token`, RIGHTS);
@@ -107,16 +107,16 @@ class Api {
     }
   }
 
-  #get(path: string, query: Query): Promise<ConsulAnswer> {
+  #get(path: string, query: Query): Promise<ConsulResponse> {
     const pairs = Object.entries({ ...this.#where, ...query }).flatMap(([name, value]) =>
       value ? [`&${name}=${encodeURIComponent(value)}`] : [],
     );
     return this.http.get(`${path}?consistent${pairs.join("")}`);
   }
 
-  #unexpected(what: string): CommandFailure {
+  #unexpected(description: string): CommandFailure {
     return new CommandFailure(
-      `Consul at ${this.http.address} answered ${what.trim()}`,
+      `Consul at ${this.http.address} answered ${description.trim()}`,
       "check that this is Consul's HTTP API and that the cluster has a leader; nothing was imported",
     );
   }
@@ -125,14 +125,14 @@ class Api {
 /** Before 1.11 Consul removes results from lists without telling the client. */
 async function checkToken(api: Api, version: string): Promise<Loss[]> {
   const path = "/v1/acl/token/self";
-  const answer = await api.http.get(path);
-  if (answer.status === 401 && /ACL support disabled/.test(answer.text)) return [];
-  if (!api.http.hasToken && [200, 403].includes(answer.status))
+  const response = await api.http.get(path);
+  if (response.status === 401 && /ACL support disabled/.test(response.text)) return [];
+  if (!api.http.hasToken && [200, 403].includes(response.status))
     throw new CommandFailure("Consul has ACLs, and hides entries from anonymous clients", RIGHTS);
-  const policies = api.fields(path, api.parse(path, answer)).children("Policies");
+  const policies = api.fields(path, api.parse(path, response)).children("Policies");
   const [major = 0, minor = 0] = version.split(".").map(Number);
-  const tellsFiltering = major > 1 || minor >= 11;
-  if (tellsFiltering || policies.some((one) => SEES_ALL.test(one.text("ID")))) return [];
+  const signalsFiltering = major > 1 || minor >= 11;
+  if (signalsFiltering || policies.some((one) => SEES_ALL.test(one.text("ID")))) return [];
   const reason =
     "this Consul may hide intentions from the token without notice, so a deny could be missing";
   const next = "import with a token of the policy global-management";
@@ -142,11 +142,11 @@ async function checkToken(api: Api, version: string): Promise<Loss[]> {
 function configuredVerdict(config: Fields): Verdict | undefined {
   const own = config.text("DefaultIntentionPolicy");
   if (own === "" && config.take("ACLsEnabled") === false) return "allow";
-  const word =
+  const verdict =
     own ||
     config.text("ACLDefaultPolicy") ||
     config.child("ACLResolverSettings").text("ACLDefaultPolicy");
-  return word === "allow" || word === "deny" ? word : undefined;
+  return verdict === "allow" || verdict === "deny" ? verdict : undefined;
 }
 
 /** Asks the servers about a pair that no intention names, because a client agent may have another default than they have. */
@@ -180,14 +180,14 @@ async function readCatalog(api: Api, losses: Loss[]): Promise<ReadonlyMap<string
   if (left.length > SERVICES_MAX)
     throw new CommandFailure(`Consul has more than ${SERVICES_MAX} services`, "import files (-f)");
   const found = new Map<string, Registered>();
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     for (let name = left.pop(); name !== undefined; name = left.pop()) {
       const path = `/v1/catalog/service/${encodeURIComponent(name)}`;
       for (const value of await api.list(path))
-        addInstance(found, new Fields(value, { place: undefined, entry: path, losses }));
+        addInstance(found, new Fields(value, { location: undefined, entry: path, losses }));
     }
   };
-  await Promise.all(Array.from({ length: REQUESTS_AT_ONCE }, lane));
+  await Promise.all(Array.from({ length: REQUESTS_AT_ONCE }, worker));
   return found;
 }
 
@@ -200,14 +200,19 @@ function addInstance(found: Map<string, Registered>, instance: Fields): void {
   instance.origin.entry = `${isProxy ? "sidecar" : kind}/${name}`;
   if (kind !== "") loseRegistration(instance);
   if (!isProxy && kind !== "") return;
-  const { ports = [], isMeshed = false, isGuarded = false, upstreams = [] } = found.get(name) ?? {};
+  const {
+    ports = [],
+    isMeshed = false,
+    isProtected = false,
+    upstreams = [],
+  } = found.get(name) ?? {};
   const port = isProxy ? 0 : instance.number("ServicePort");
   const all = [...upstreams, ...own];
   found.set(name, {
     ports: port === 0 || ports.includes(port) ? ports : [...ports, port],
     isMeshed: isMeshed || isProxy || instance.child("ServiceConnect").flag("Native"),
-    isGuarded:
-      isGuarded ||
+    isProtected:
+      isProtected ||
       proxy.child("Config").has("envoy_public_listener_json") ||
       proxy.children("EnvoyExtensions").some(mayRefuse),
     upstreams: [...new Map(all.map((one) => [JSON.stringify(one), one])).values()],

@@ -63,7 +63,7 @@ function implies(set: RequestSet, wanted: Condition): boolean {
     if (!wanted.isNot) return isWithin(known.patterns, wanted.patterns);
     // A claim may be a list, which matches several patterns at once.
     if (known.key.startsWith("request.auth.")) return false;
-    return known.patterns.every((a) => wanted.patterns.every((b) => areApart(a, b)));
+    return known.patterns.every((a) => wanted.patterns.every((b) => areDisjoint(a, b)));
   });
 }
 
@@ -79,7 +79,7 @@ function covers(wide: string, narrow: string): boolean {
 const isPrefix = (pattern: string): boolean => pattern !== "*" && pattern.endsWith("*");
 
 /** Of exact texts and prefixes, two overlap only if one covers the other. */
-const areApart = (a: string, b: string): boolean =>
+const areDisjoint = (a: string, b: string): boolean =>
   !a.startsWith("*") && !b.startsWith("*") && !covers(a, b) && !covers(b, a);
 
 /** The `to` and `when` of a rule. */

@@ -36,7 +36,7 @@ function labelsOf(name: string, subset: Fields): object | undefined {
   const labels = Object.fromEntries(terms.map(([key = "", value = ""] = []) => [key, value]));
   const keys = Object.keys(labels);
   if (keys.length < terms.length || !labelsSchema.safeParse(labels).success) {
-    subset.tell("Filter", [
+    subset.report("Filter", [
       "refuses",
       "only `Service.Meta.KEY == VALUE`, joined by `and`, becomes labels, so the subset has no endpoints yet",
       `label its Workloads \`${SUBSET_LABEL}: ${name}\``,
@@ -44,15 +44,15 @@ function labelsOf(name: string, subset: Fields): object | undefined {
     return { [SUBSET_LABEL]: name };
   }
   const pairs = keys.map((key) => `\`${key}: ${labels[key]}\``).join(", ");
-  subset.tell("Filter", ["todo", "subsets select by label", `label its Workloads ${pairs}`]);
+  subset.report("Filter", ["todo", "subsets select by label", `label its Workloads ${pairs}`]);
   return labels;
 }
 
 const SIMPLE = { round_robin: "ROUND_ROBIN", least_request: "LEAST_REQUEST", random: "RANDOM" };
 
 function balancerOf(fields: Fields): object | undefined {
-  const words = ["", "round_robin", "least_request", "random", "ring_hash", "maglev"] as const;
-  const policy = fields.oneOf("Policy", words);
+  const policies = ["", "round_robin", "least_request", "random", "ring_hash", "maglev"] as const;
+  const policy = fields.oneOf("Policy", policies);
   if (policy === "") return undefined;
   if (policy !== "ring_hash" && policy !== "maglev") return { simple: SIMPLE[policy] };
   const [first, ...others] = fields.children("HashPolicies");
@@ -107,7 +107,7 @@ export function readLimits(fields: Fields, limits: Fields): UpstreamLimits {
 function outliersOf(check: Fields): object | undefined {
   const enforced = check.number("EnforcingConsecutive5xx", 100);
   if (enforced !== 0 && enforced !== 100)
-    check.tell("EnforcingConsecutive5xx", [
+    check.report("EnforcingConsecutive5xx", [
       "differs",
       "agents eject every endpoint that reaches the limit",
       "raise consecutive5xxErrors if that ejects too many",

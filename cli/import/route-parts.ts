@@ -6,11 +6,11 @@ import { regexReason } from "../../agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
 import { filled } from "./draft.ts";
 
-export type Way = "exact" | "prefix" | "suffix" | "regex" | "present";
+export type MatchType = "exact" | "prefix" | "suffix" | "regex" | "present";
 
 export interface Comparison {
   readonly name: string;
-  readonly way: Way;
+  readonly matchType: MatchType;
   readonly value: string;
   readonly isInverted?: boolean;
 }
@@ -25,15 +25,22 @@ export interface WrittenMatch {
 
 /** The `Match.HTTP` of a service-router. */
 export function readRouterMatch(http: Fields): WrittenMatch {
-  const comparisonOf = (fields: Fields, stem: string, ways: readonly Way[]) => {
-    const [way, second] = ways.filter((one) =>
+  const comparisonOf = (fields: Fields, stem: string, matchTypes: readonly MatchType[]) => {
+    const [matchType, second] = matchTypes.filter((one) =>
       one === "present" ? fields.flag("Present") : fields.text(stem + one) !== "",
     );
-    if (second !== undefined) fields.fail("", `must have only one of ${ways.join(", ")}`);
-    return way && { name: "", way, value: way === "present" ? "" : fields.text(stem + way) };
+    if (second !== undefined) fields.fail("", `must have only one of ${matchTypes.join(", ")}`);
+    return (
+      matchType && {
+        name: "",
+        matchType,
+        value: matchType === "present" ? "" : fields.text(stem + matchType),
+      }
+    );
   };
-  const named = (fields: Fields, ways: readonly Way[]): Comparison => ({
-    ...(comparisonOf(fields, "", ways) ?? fields.fail("", `must have one of ${ways.join(", ")}`)),
+  const named = (fields: Fields, matchTypes: readonly MatchType[]): Comparison => ({
+    ...(comparisonOf(fields, "", matchTypes) ??
+      fields.fail("", `must have one of ${matchTypes.join(", ")}`)),
     name: fields.text("Name"),
   });
   return {
@@ -54,11 +61,11 @@ export function matchOf(written: WrittenMatch): HttpMatchSpec | undefined {
   const all = written.headers.map((one) => ({ ...one, name: one.name.toLowerCase() }));
   const [host, ...hosts] = all.filter(({ name }) => name === "host" || name === ":authority");
   const headers = all.filter((one) => one !== host);
-  const regexes = [path, ...all, ...query].filter((one) => one?.way === "regex");
+  const regexes = [path, ...all, ...query].filter((one) => one?.matchType === "regex");
   const isRepeated = [headers, query].some(
     (some) => new Set(some.map(({ name }) => name)).size < some.length,
   );
-  if (isRepeated || hosts.length > 0 || host?.isInverted || host?.way === "present")
+  if (isRepeated || hosts.length > 0 || host?.isInverted || host?.matchType === "present")
     return undefined;
   if (headers.some(({ name }) => !headerName.safeParse(name).success)) return undefined;
   if (regexes.some((one) => regexReason(one?.value ?? "") !== undefined)) return undefined;
@@ -67,7 +74,7 @@ export function matchOf(written: WrittenMatch): HttpMatchSpec | undefined {
   // In Envoy an absent header matches no inverted comparison of values.
   const required = headers.flatMap((one): Comparison[] => {
     if (!one.isInverted) return [one];
-    return one.way === "present" ? [] : [{ ...one, way: "present" }];
+    return one.matchType === "present" ? [] : [{ ...one, matchType: "present" }];
   });
   const [method] = methods;
   return {
@@ -82,9 +89,10 @@ export function matchOf(written: WrittenMatch): HttpMatchSpec | undefined {
   };
 }
 
-function stringMatchOf({ way, value }: Comparison): StringMatchSpec {
-  if (way === "suffix") return { regex: `.*${value.replaceAll(/[\\^$.*+?()[\]{}|]/g, "\\$&")}` };
-  return way === "present" ? {} : { [way]: value };
+function stringMatchOf({ matchType, value }: Comparison): StringMatchSpec {
+  if (matchType === "suffix")
+    return { regex: `.*${value.replaceAll(/[\\^$.*+?()[\]{}|]/g, "\\$&")}` };
+  return matchType === "present" ? {} : { [matchType]: value };
 }
 
 interface Edits {
@@ -116,7 +124,7 @@ function editsOf(fields: Fields, side: keyof HeaderEdits): Edits {
   const isValid = (path: string, edits: Edits): boolean => {
     const issue = headerOperations.safeParse({ [side]: edits }).error?.issues[0];
     if (issue !== undefined)
-      fields.tell(path, [
+      fields.report(path, [
         "differs",
         "agents cannot edit this header, or do not know an operator in its value",
         "let the app do this edit",
@@ -151,14 +159,16 @@ export function mergeEdits(...all: readonly (HeaderEdits | undefined)[]): Header
 /** Consul retries only on the conditions that a route names, by default once. */
 export function readRetries(fields: Fields): object {
   const attempts = fields.number("NumRetries") || 1;
-  const words = [
+  const conditions = [
     ...fields.texts("RetryOn"),
     ...(fields.flag("RetryOnConnectFailure") ? ["connect-failure"] : []),
     ...fields.texts("RetryOnStatusCodes"),
   ];
-  const known = [...new Set(words)].filter((word) => retryOn.safeParse(word).success);
-  if (words.some((word) => !known.includes(word)))
-    fields.tell("RetryOn", [
+  const known = [...new Set(conditions)].filter(
+    (condition) => retryOn.safeParse(condition).success,
+  );
+  if (conditions.some((condition) => !known.includes(condition)))
+    fields.report("RetryOn", [
       "differs",
       "agents do not know one of these retry conditions",
       "choose from the conditions of retryOn in docs/reference/resources.md",

@@ -175,7 +175,7 @@ function upstreamLimitsOf(
         .filter((one) => intentions.deciding(caller, one)?.source === caller),
     ];
     for (const name of known.filter((one) => one !== ANY_SERVICE)) set(name, {});
-    config.tell("Defaults", [
+    config.report("Defaults", [
       "differs",
       "the limits hold only for upstreams that an override, a registration or an intention names",
       "add an override for each other upstream",
@@ -207,7 +207,7 @@ function writeVirtualName(traffic: Traffic, service: string, routes: readonly Ro
     resolution: "STATIC",
     ports: ports.map((number) => ({ number, name: `port-${number}`, protocol })),
   });
-  draft.tell(`service/${service}`, [
+  draft.report(`service/${service}`, [
     "todo",
     "the name leads only to other services, so a ServiceEntry gives it an address",
     `call it at ${draft.hostOf(service)}:${ports.join(" or :")}; delete the ServiceEntry if the service has instances`,

@@ -40,12 +40,13 @@ export function loseRegistration(instance: Fields): void {
     for (const name of names) if (fields.has(name)) fields.lose(name, advice);
   };
   if (instance.child("ServiceWeights").number("Passing") > 1)
-    instance.tell("ServiceWeights", WEIGHT);
+    instance.report("ServiceWeights", WEIGHT);
   const proxy = instance.child("ServiceProxy");
   proxy.skip("DestinationServiceID", "LocalServicePort");
-  if (!LOOPBACK.includes(proxy.text("LocalServiceAddress"))) proxy.tell("LocalServiceAddress", APP);
+  if (!LOOPBACK.includes(proxy.text("LocalServiceAddress")))
+    proxy.report("LocalServiceAddress", APP);
   loseIfSet(proxy, APP, "LocalServiceSocketPath");
-  if (proxy.text("MutualTLSMode") === "permissive") proxy.tell("MutualTLSMode", PERMISSIVE);
+  if (proxy.text("MutualTLSMode") === "permissive") proxy.report("MutualTLSMode", PERMISSIVE);
   loseIfSet(proxy.child("Config"), PROTOCOL, "protocol");
   // Defaults closes the service for these, and lists that.
   proxy.child("Config").skip("envoy_public_listener_json");

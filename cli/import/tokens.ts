@@ -38,7 +38,7 @@ export class Tokens {
       const why = whyUnusable(provider, used, claims);
       if (provider === undefined || why !== undefined) {
         const next = "write a RequestAuthentication and an ALLOW rule by hand";
-        reference.tell("", ["refuses", `these tokens admit no request: ${why}`, next]);
+        reference.report("", ["refuses", `these tokens admit no request: ${why}`, next]);
         return [];
       }
       this.#used.set(service, used.add(provider));
@@ -57,7 +57,7 @@ export class Tokens {
       });
     const used = new Set([...this.#used.values()].flatMap((some) => [...some]));
     for (const provider of this.#providers.values())
-      if (!used.has(provider)) provider.entry.tell("", UNUSED);
+      if (!used.has(provider)) provider.entry.report("", UNUSED);
   }
 }
 
@@ -88,10 +88,10 @@ function claimOf(claim: Fields): Condition | undefined {
 function ruleOf(entry: Fields): object | undefined {
   const keys = entry.child("JSONWebKeySet");
   const [local, remote] = [keys.child("Local"), keys.child("Remote")];
-  const places = entry.children("Locations");
+  const locations = entry.children("Locations");
   const namesIn = (kind: string): string[] | undefined =>
-    filled(places.map((one) => one.child(kind).text("Name")).filter(Boolean));
-  const headers = places.map((one) => one.child("Header")).filter((one) => one.has("Name"));
+    filled(locations.map((one) => one.child(kind).text("Name")).filter(Boolean));
+  const headers = locations.map((one) => one.child("Header")).filter((one) => one.has("Name"));
   remote.skip("UseSNI");
   const rule = {
     issuer: entry.text("Issuer"),

@@ -6,10 +6,10 @@ import { join } from "node:path";
 import fc from "fast-check";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import {
+  authorizerOf,
   CALLS,
   type Call,
   importEntries,
-  judgeOf,
   permissions,
   runImport,
 } from "../../test/support/policy/imported-mesh.ts";
@@ -34,8 +34,8 @@ type Source = (name: string, more?: object) => object;
 const get = (path: string, headers = {}): Call => ({ method: "GET", path, headers });
 const fromText = (stdin: string, ...words: string[]) =>
   meshctl(["import", "consul", "-f", "-", "--default-policy", "deny", ...words], { stdin });
-const judge = async (entries: object[], verdict = "deny", ...words: string[]) =>
-  judgeOf((await importEntries(entries, verdict, ...words)).resources, ["db", "later"]);
+const importAuthorizer = async (entries: object[], verdict = "deny", ...words: string[]) =>
+  authorizerOf((await importEntries(entries, verdict, ...words)).resources, ["db", "later"]);
 
 /** Envoy's matching, which test/e2e/platforms/import-consul.test.ts observes on the real program. */
 function matches(http: object, { method, path, headers }: Call): boolean {
@@ -75,7 +75,7 @@ test("the first matching permission wins, then the default; an approximation onl
         intentions("*", { Name: "*", Action: wide }),
       ];
       const { resources, exitCode } = await importEntries(entries, otherwise);
-      const admits = judgeOf(resources, ["db"]);
+      const admits = authorizerOf(resources, ["db"]);
       const wrong = CALLS.filter((call) => {
         const meant = Permissions.find(({ HTTP }) => matches(HTTP, call))?.Action ?? otherwise;
         return admits("web", "db", call) ? meant === "deny" : meant === "allow" && exitCode === 0;
@@ -94,7 +94,7 @@ test("a deny that policies cannot state refuses more, and says so", async () => 
     denying({ PathRegex: "/u/[0-9]+" }),
     "allow",
   );
-  const admits = judgeOf(resources, ["db"]);
+  const admits = authorizerOf(resources, ["db"]);
   expect(["/u/7", "/u/x", "/v"].map((path) => admits("web", "db", get(path)))).toEqual([
     false,
     false,
@@ -110,7 +110,7 @@ test("a deny that policies cannot state refuses more, and says so", async () => 
     { Contains: "E" },
     { Exact: "red", Fold: true },
   ]) {
-    const other = await judge(denying({ Header: [{ Name: "x", ...match }] }), "allow");
+    const other = await importAuthorizer(denying({ Header: [{ Name: "x", ...match }] }), "allow");
     expect(other("web", "db", get("/", { x: "RED" }))).toBe(false);
   }
 });
@@ -122,14 +122,17 @@ test.each([
   { SamenessGroup: "eu" },
   { Until: 1 },
 ])("an allow with %j grants the local service nothing", async (more) =>
-  expect((await judge([intentions("db", allow("web", more))]))("web", "db")).toBe(false),
+  expect((await importAuthorizer([intentions("db", allow("web", more))]))("web", "db")).toBe(false),
 );
 
 test("a deny for a sameness group, or for all namespaces, holds for local services", async () => {
-  const group = await judge([intentions("db", deny("web", { SamenessGroup: "all" }))], "allow");
+  const group = await importAuthorizer(
+    [intentions("db", deny("web", { SamenessGroup: "all" }))],
+    "allow",
+  );
   expect([group("web", "db"), group("api", "db")]).toEqual([false, true]);
   const all = { ...intentions("*", deny("*", { Namespace: "*" })), Namespace: "*" };
-  const wide = await judge([all, intentions("*", allow("api"))], "allow");
+  const wide = await importAuthorizer([all, intentions("*", allow("api"))], "allow");
   expect([wide("web", "later"), wide("api", "later")]).toEqual([false, true]);
 });
 
@@ -137,7 +140,7 @@ test("L7 permissions on a TCP service deny, and plaintext passes only in permiss
   const Permissions = [{ Action: "allow", HTTP: { PathPrefix: "/" } }];
   const defaults = { Kind: "service-defaults", Name: "db", Protocol: "tcp" };
   const entries = [intentions("db", { Name: "web", Permissions })];
-  const strict = await judge([defaults, ...entries], "allow");
+  const strict = await importAuthorizer([defaults, ...entries], "allow");
   expect([strict("web", "db", get("/")), strict("api", "db"), strict(undefined, "db")]).toEqual([
     false,
     true,
@@ -145,30 +148,38 @@ test("L7 permissions on a TCP service deny, and plaintext passes only in permiss
   ]);
   const permissive = await importEntries([{ ...defaults, MutualTLSMode: "permissive" }]);
   expect(permissive.lost).toContain("opens service-defaults/db MutualTLSMode");
-  const lax = judgeOf(permissive.resources, ["db"]);
+  const lax = authorizerOf(permissive.resources, ["db"]);
   expect([lax(undefined, "db"), lax("web", "db")]).toEqual([true, false]);
 });
 
 test("an Envoy extension that may refuse calls closes its service", async () => {
   const EnvoyExtensions = [{ Name: "builtin/ext-authz" }];
-  const admits = await judge([{ Kind: "service-defaults", Name: "db", EnvoyExtensions }], "allow");
+  const admits = await importAuthorizer(
+    [{ Kind: "service-defaults", Name: "db", EnvoyExtensions }],
+    "allow",
+  );
   expect([admits("web", "db"), admits("web", "later")]).toEqual([false, true]);
 });
 
 test("where Consul's precedence and its sidecars disagree, the stricter verdict holds", async () => {
   const entries = [intentions("db", allow("*")), intentions("*", deny("web"))];
   const { resources, lost } = await importEntries(entries, "allow");
-  const admits = judgeOf(resources, ["db"]);
+  const admits = authorizerOf(resources, ["db"]);
   expect([admits("web", "db"), admits("api", "db")]).toEqual([false, true]);
   expect(lost).toContain("refuses service-intentions/* Sources[0]");
-  expect((await judge(entries, "deny"))("web", "db")).toBe(true);
+  expect((await importAuthorizer(entries, "deny"))("web", "db")).toBe(true);
   const reverse = await importEntries([intentions("db", deny("*")), intentions("*", allow("web"))]);
-  expect(judgeOf(reverse.resources, ["db"])("web", "db")).toBe(false);
+  expect(authorizerOf(reverse.resources, ["db"])("web", "db")).toBe(false);
   expect(reverse.lost).toContain("refuses service-intentions/* Sources[0]");
 });
 
 test("--scope services leaves unknown services alone", async () => {
-  const admits = await judge([intentions("db", allow("web"))], "deny", "--scope", "services");
+  const admits = await importAuthorizer(
+    [intentions("db", allow("web"))],
+    "deny",
+    "--scope",
+    "services",
+  );
   expect([admits("web", "db"), admits("api", "db"), admits(undefined, "later")]).toEqual([
     true,
     false,
@@ -178,9 +189,11 @@ test("--scope services leaves unknown services alone", async () => {
 
 test("names become DNS labels, and two that become one stop the import", async () => {
   const entries = [intentions("db", allow("Billing_API"), deny("billing-api"))];
-  expect((await judge([intentions("db", allow("Billing_API"))]))("billing-api", "db")).toBe(true);
+  expect(
+    (await importAuthorizer([intentions("db", allow("Billing_API"))]))("billing-api", "db"),
+  ).toBe(true);
   expect((await fromText(JSON.stringify(entries))).err).toContain("would both be billing-api");
-  const admits = await judge(entries, "deny", "--rename", "Billing_API=old-billing");
+  const admits = await importAuthorizer(entries, "deny", "--rename", "Billing_API=old-billing");
   expect([admits("old-billing", "db"), admits("billing-api", "db")]).toEqual([true, false]);
 });
 
@@ -287,7 +300,7 @@ test("a directory may hold HCL, JSON, an agent's bootstrap entries and old inten
     ["-f", join(directory, "in"), "--default-policy", "deny"],
     {},
   );
-  const admits = judgeOf(resources, ["db"]);
+  const admits = authorizerOf(resources, ["db"]);
   expect(["web", "api", "cron"].map((source) => admits(source, "db"))).toEqual([true, true, false]);
   expect(out).toContain('"v": "1"');
 });

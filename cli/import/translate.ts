@@ -70,9 +70,9 @@ export function translate(input: ConsulInput, options: ImportOptions): Imported 
   tokens.write();
   for (const gateway of gateways) {
     writeGateway(draft, gateway, isWide);
-    draft.entries.find("service-intentions", gateway[0])?.tell("", FOR_GATEWAY);
+    draft.entries.find("service-intentions", gateway[0])?.report("", FOR_GATEWAY);
   }
-  if (services.length > 0) tellMigration(draft);
+  if (services.length > 0) reportMigration(draft);
   draft.entries.loseRest();
   const idle = [...options.renames].find(([old, name]) => draft.names.get(name) !== old);
   if (idle !== undefined) throw usage(`--rename: no entry names the service ${idle[0]}`);
@@ -101,31 +101,31 @@ const FOR_GATEWAY: Advice = [
 ];
 
 /** Differences that stand in no config entry. */
-function tellMigration(draft: Draft): void {
-  draft.tell("Workloads", [
+function reportMigration(draft: Draft): void {
+  draft.report("Workloads", [
     "todo",
     "a policy protects a service only where a Workload declares it, and knows a caller only by its service account",
     "declare each service with a service account of its name; check with --server",
   ]);
-  draft.tell("defaults", [
+  draft.report("defaults", [
     "todo",
     "a service without imported rules gets no request timeout, least-request balancing, two retries of failed connections and no outlier detection",
     "write a VirtualService and a DestinationRule where Consul's defaults matter",
   ]);
-  draft.tell("upstreams", [
+  draft.report("upstreams", [
     "todo",
     "agents do not resolve names below virtual.consul",
     "let apps dial SERVICE or SERVICE.service.consul",
   ]);
   if (draft.input.catalog === undefined)
-    draft.tell("upstreams", [
+    draft.report("upstreams", [
       "todo",
       "apps that dial a sidecar's local_bind_port on localhost find no listener there",
       "let them dial the service's name; an import from the running Consul lists each upstream",
     ]);
   for (const [caller, { upstreams }] of draft.input.catalog ?? [])
     for (const upstream of upstreams.filter(({ localPort }) => localPort !== 0))
-      draft.tell(`service/${caller}`, upstreamAdvice(draft, upstream));
+      draft.report(`service/${caller}`, upstreamAdvice(draft, upstream));
 }
 
 function upstreamAdvice(draft: Draft, { name, localPort, isQuery, isRemote }: Upstream): Advice {

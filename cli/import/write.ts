@@ -5,8 +5,8 @@ import type { Loss } from "./consul/losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
 /** Two lines: the loss, and the next action. */
-export function lossLines({ effect, place, entry, path, reason, next }: Loss): string[] {
-  const where = [place, entry, path].filter(Boolean).join(": ");
+export function lossLines({ effect, location, entry, path, reason, next }: Loss): string[] {
+  const where = [location, entry, path].filter(Boolean).join(": ");
   return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${next}`].map(clean);
 }
 

@@ -9,7 +9,7 @@ import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
 import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { usage } from "../base/failure.ts";
-import { wordsOfConfigFile } from "./config-file.ts";
+import { argsOfConfigFile } from "./config-file.ts";
 import { parseDemoHost } from "./demo-host.ts";
 
 export const STATE_DIR = "/var/lib/ironmesh/agent";
@@ -46,22 +46,22 @@ export interface AgentOptions {
   readonly upgradeDrainMs: number;
   readonly upgradeProcessesMax: number;
   /** `agent` and its options, as given. */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   readonly excludeUids: readonly number[];
   readonly excludeCidrs: readonly string[];
   readonly excludePorts: readonly number[];
   readonly execProbes: boolean;
-  readonly takesFaults: boolean;
+  readonly allowsTestFaults: boolean;
   readonly demo?: DemoHostConfig | undefined;
 }
 
-interface About {
+interface OptionHelp {
   /** Not in --help. */
   readonly isHidden?: true;
   readonly value: string;
   readonly prose: string;
 }
-const ABOUT: Readonly<Record<string, About>> = {
+const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   config: {
     value: "<file>",
     prose: "read options from it first, one a line without the dashes; the command line wins",
@@ -196,8 +196,8 @@ const ABOUT: Readonly<Record<string, About>> = {
 };
 
 /** One line an option, for --help: all, or those that mean something to a command. */
-export const agentOptionLines = (names: readonly string[] = Object.keys(ABOUT)): string[] =>
-  Object.entries(ABOUT).flatMap(([name, { value, prose, isHidden }]) =>
+export const agentOptionLines = (names: readonly string[] = Object.keys(OPTION_HELP)): string[] =>
+  Object.entries(OPTION_HELP).flatMap(([name, { value, prose, isHidden }]) =>
     isHidden || !names.includes(name) ? [] : [`  ${`--${name} ${value}`.padEnd(28)} ${prose}`],
   );
 
@@ -217,8 +217,8 @@ export const agentHelp = (): string =>
     "  meshctl agent --access-log errors --metrics 10.0.0.5:15020",
   ].join("\n");
 
-export function parseAgentOptions(words: readonly string[]): AgentOptions {
-  const options = { ...parseGiven(withConfig(words)), words: ["agent", ...words] };
+export function parseAgentOptions(args: readonly string[]): AgentOptions {
+  const options = { ...parseGiven(withConfig(args)), args: ["agent", ...args] };
   checkExclusions(options);
   if (`${resolve(options.logDir)}/`.startsWith(`${resolve(options.stateDir)}/`))
     throw usage(
@@ -230,12 +230,12 @@ export function parseAgentOptions(words: readonly string[]): AgentOptions {
 /** Validates a configuration file with the parser that the agent's start uses. It does not inspect the host. */
 export const checkAgentConfig = (path: string): void => void parseAgentOptions(["--config", path]);
 
-function withConfig(words: readonly string[]): Given {
-  const given = wordsOf(words);
+function withConfig(args: readonly string[]): ParsedFlags {
+  const given = parseFlags(args);
   const files = given.values["config"] ?? [];
   if (files.length > 1) throw usage("--config names one file");
   const [file] = files;
-  return file === undefined ? given : wordsOf([...wordsOfConfigFile(file), ...words]);
+  return file === undefined ? given : parseFlags([...argsOfConfigFile(file), ...args]);
 }
 
 /** The redirect would refuse them too, but later, where nobody looks. */
@@ -244,7 +244,7 @@ function checkExclusions({
   excludeUids,
   excludeCidrs,
   excludePorts,
-}: Omit<AgentOptions, "words">): void {
+}: Omit<AgentOptions, "args">): void {
   if (mode === "declared" && excludeUids.length + excludeCidrs.length + excludePorts.length > 0)
     throw usage(
       "--exclude-* means something with --mode all only: `declared` touches nothing else",
@@ -258,12 +258,12 @@ function checkExclusions({
   }
 }
 
-function parseGiven(given: Given): Omit<AgentOptions, "words"> {
+function parseGiven(given: ParsedFlags): Omit<AgentOptions, "args"> {
   const one = (name: string): string | undefined => given.values[name]?.at(-1);
   const [metricsAddress, metricsPort] = parseAddressPort(one("metrics"));
   const upgradeDrain = one("upgrade-drain-seconds");
   return {
-    ...placesOf(one),
+    ...pathsOf(one),
     metricsAddress,
     metricsPort,
     ...scrapingOf(given),
@@ -297,12 +297,12 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
       number("exclude-port", v, 1, 65_535),
     ),
     execProbes: given.flags.has("exec-probes"),
-    takesFaults: given.flags.has("test-faults"),
+    allowsTestFaults: given.flags.has("test-faults"),
     demo: parseDemoHost(given.values),
   };
 }
 
-const placesOf = (one: (name: string) => string | undefined) => ({
+const pathsOf = (one: (name: string) => string | undefined) => ({
   stateDir: one("state-dir") ?? STATE_DIR,
   adminSocket: socketPath("admin-socket", one("admin-socket") ?? ADMIN_SOCKET),
   containersSocket: socketPath("containers-socket", one("containers-socket") ?? CONTAINERS_SOCKET),
@@ -330,21 +330,21 @@ function httpOptions(one: (name: string) => string | undefined): AgentOptions["h
   };
 }
 
-interface Given {
+interface ParsedFlags {
   readonly values: Readonly<Record<string, readonly string[]>>;
   readonly flags: ReadonlySet<string>;
 }
 
-function wordsOf(words: readonly string[]): Given {
+function parseFlags(args: readonly string[]): ParsedFlags {
   const options = Object.fromEntries(
-    Object.entries(ABOUT).map(([name, { value }]) => [
+    Object.entries(OPTION_HELP).map(([name, { value }]) => [
       name,
       value === "" ? ({ type: "boolean" } as const) : ({ type: "string", multiple: true } as const),
     ]),
   );
   let parsed: { values: Readonly<Record<string, unknown>> };
   try {
-    parsed = parseArgs({ args: [...words], options, strict: true, allowPositionals: false });
+    parsed = parseArgs({ args: [...args], options, strict: true, allowPositionals: false });
   } catch (error) {
     const reason = error instanceof Error ? error.message : String(error);
     throw usage(reason, "`meshctl agent --help` lists the options");
@@ -368,7 +368,7 @@ function number(name: string, text: string, min: number, max: number): number {
 }
 
 function oneOf<const T extends string>(name: string, text: string, known: readonly T[]): T {
-  const found = known.find((word) => word === text);
+  const found = known.find((choice) => choice === text);
   if (found === undefined)
     throw usage(`--${name} must be ${known.join(", ")}, not ${JSON.stringify(text)}`);
   return found;
@@ -382,7 +382,7 @@ function parseAddressPort(text = `127.0.0.1:${METRICS_PORT}`): [address: string,
   return [address, number("metrics", port, 0, 65_535)];
 }
 
-const scrapingOf = ({ values }: Given) => ({
+const scrapingOf = ({ values }: ParsedFlags) => ({
   metricsScrapers: (values["metrics-scraper"] ?? []).map((one) => account("metrics-scraper", one)),
   outputCerts: parseOutputCerts(values["output-certs"] ?? []),
 });

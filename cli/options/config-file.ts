@@ -11,7 +11,7 @@ const FILE_BYTES_MAX = 65_536;
 const LINE = /^([a-z][a-z0-9-]*)(?:\s+(\S.*))?$/;
 
 /** The file's options as words of a command line. Throws with the line that is none. */
-export function wordsOfConfigFile(path: string): string[] {
+export function argsOfConfigFile(path: string): string[] {
   return read(path)
     .split("\n")
     .flatMap((text, index) => {

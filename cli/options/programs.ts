@@ -19,7 +19,7 @@ export interface ServerOptions {
   readonly logLevel?: "error" | "warn" | "info" | "debug";
 }
 
-export interface Moved {
+export interface MigrationResult {
   readonly version: number;
   readonly resources: number;
   readonly hosts: number;
@@ -46,7 +46,7 @@ export interface ApplyOptions {
 }
 
 /** What came of a redirect like the agent's in an empty network namespace: this host's own rules were not touched. */
-export type RedirectTrial =
+export type RedirectDryRun =
   | { readonly is: "works"; readonly backend: string }
   | { readonly is: "fails"; readonly reason: string }
   /** No such network could be made. */
@@ -66,7 +66,7 @@ export interface Programs {
   /** Rejects when the server would not start with these options. */
   checkServer(options: ServerOptions): Promise<unknown>;
   /** Moves the mesh of the embedded store to Consul. */
-  migrate(options: ServerOptions): Promise<Moved>;
+  migrate(options: ServerOptions): Promise<MigrationResult>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
   join(
     token: string,
@@ -75,8 +75,8 @@ export interface Programs {
   ): Promise<JoinOutcome>;
   redirect(verb: RedirectVerb, options: AgentOptions, how?: ApplyOptions): Promise<RedirectOutcome>;
   /** Names and addresses of this host's containers, a line for each change. Resolves when the first was told. */
-  containers(tell: (line: string) => void): Promise<void>;
-  tryRedirect(options: AgentOptions): Promise<RedirectTrial>;
+  containers(onLine: (line: string) => void): Promise<void>;
+  tryRedirect(options: AgentOptions): Promise<RedirectDryRun>;
   /** Needs root. */
   kernelGaps(options: AgentOptions): Promise<readonly KernelGap[]>;
   /** Why an agent with these options could not run on this host, and what to do; undefined: nothing is known against it. */

@@ -2,7 +2,7 @@
 import { Command, InvalidArgumentError, Option } from "commander";
 import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
-import { wordsOfConfigFile } from "./config-file.ts";
+import { argsOfConfigFile } from "./config-file.ts";
 import type { Programs, ServerOptions } from "./programs.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
@@ -75,12 +75,12 @@ export const typedLines = (command: Command): readonly string[] =>
 
 /** The options in a file, without defaults. */
 function optionsIn(path: string): Partial<Given> {
-  const words = wordsOfConfigFile(path);
+  const args = argsOfConfigFile(path);
   const parser = addServerOptions(new Command())
     .exitOverride()
     .configureOutput({ writeErr() {} });
   try {
-    parser.parse(words, { from: "user" });
+    parser.parse(args, { from: "user" });
   } catch (error) {
     const reason = error instanceof Error ? error.message.replace(/^error: /, "") : String(error);
     throw usage(`${path}: ${reason}`, "`meshctl server --help` lists the options");

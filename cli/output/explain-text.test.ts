@@ -1,6 +1,6 @@
 // Explanations as people read them.
 import { expect, test } from "bun:test";
-import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
+import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { AuthorizationRule } from "../../agent/policy/authorization-rules.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
 import { serverWorkload, snapshot } from "../../test/support/mesh/mesh-fixture.ts";
@@ -22,7 +22,7 @@ const rule = (principal: string): AuthorizationRule => ({
 const workload = (...rules: AuthorizationRule[]) =>
   serverWorkload({ authorization: { deny: [], allow: [{ policy: "default/p", rules }] } });
 
-const RECORD: DecisionAnswer["record"] = {
+const RECORD: DecisionResponse["record"] = {
   id: "3h7k2q-0a1b2-c",
   cause: "authorization",
   by: "default/p",
@@ -52,8 +52,8 @@ to admit it:
 const textOf = (version: number, ...rules: AuthorizationRule[]): Promise<string> => {
   const then = workload(rule("mesh/ns/default/sa/other"));
   const now = snapshot("north", { version, workloads: [workload(...rules)] });
-  const answer = explainDecision({ record: RECORD, workload: then }, now);
-  return decisionText(answer, 60_000, COLOURS);
+  const explanation = explainDecision({ record: RECORD, workload: then }, now);
+  return decisionText(explanation, 60_000, COLOURS);
 };
 
 test("a decision that still holds is told with the line that would admit it", async () => {
@@ -77,8 +77,8 @@ test("where other policies refuse it now, the line is theirs", async () => {
 test("a refusal that no policy made says what happened and what to do", async () => {
   const { request: _, ...connection } = RECORD;
   const record = { ...connection, cause: "connection", by: "not_declared", times: 1 } as const;
-  const answer = explainDecision({ record, workload: undefined }, snapshot("north"));
-  expect((await decisionText(answer, 60_000, COLOURS)).split("\n")).toEqual([
+  const explanation = explainDecision({ record, workload: undefined }, snapshot("north"));
+  expect((await decisionText(explanation, 60_000, COLOURS)).split("\n")).toEqual([
     "decision 3h7k2q-0a1b2-c of host north, 60s ago, by version 1.1",
     "",
     "DENIED  spiffe://mesh/ns/default/sa/client -> default/server port 8080: a connection",

@@ -1,11 +1,11 @@
 // An explanation for people: the verdict, what was asked clause by clause, and what to change.
 
 import { groupedResults } from "../../agent/api/operator/explain-parts.ts";
-import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
+import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type {
-  AskedView,
+  CallView,
   ClauseMiss,
-  ExplainAnswer,
+  ExplainResponse,
   ExplainStep,
   Explanation,
   PolicyChange,
@@ -22,8 +22,8 @@ export interface ExplainColours {
   readonly bold: Paint;
 }
 
-export async function answerText(
-  { results, notes }: ExplainAnswer,
+export async function explainResponseText(
+  { results, notes }: ExplainResponse,
   colours: ExplainColours,
 ): Promise<string> {
   const parts: string[] = [];
@@ -38,7 +38,7 @@ export async function answerText(
 
 /** A decision: where, when and how often, what decided, and whether it still would. */
 export async function decisionText(
-  { host, record, reason, next, explanation, now }: DecisionAnswer,
+  { host, record, reason, next, explanation, now }: DecisionResponse,
   nowMs: number,
   colours: ExplainColours,
 ): Promise<string> {
@@ -52,7 +52,11 @@ export async function decisionText(
     explanation === undefined
       ? [`${bold(red("DENIED"))}  ${clean(recordText(record))}`, clean(reason)].join("\n")
       : // What would have admitted it then is of no use where other policies hold now.
-        await explanationText(now === undefined ? explanation : justWhy(explanation), [], colours),
+        await explanationText(
+          now === undefined ? explanation : withoutSuggestions(explanation),
+          [],
+          colours,
+        ),
     ...(next === undefined ? [] : [clean(next)]),
   ];
   if (now?.verdict === "allowed")
@@ -62,20 +66,20 @@ export async function decisionText(
   return [head, ...parts].join("\n\n");
 }
 
-const justWhy = (explanation: Explanation): Explanation => ({
+const withoutSuggestions = (explanation: Explanation): Explanation => ({
   ...explanation,
   admit: [],
   notes: [],
 });
 
-function recordText({ from, to, request }: DecisionAnswer["record"]): string {
+function recordText({ from, to, request }: DecisionResponse["record"]): string {
   const caller = from.identity ?? (from.address === "" ? "a process there" : from.address);
   const called = to.workload ?? (to.address === "" ? "nothing that is known" : to.address);
   const port = to.port === 0 ? "" : ` port ${to.port}`;
-  return `${caller} -> ${called}${port}: ${whatText(request, to.serverName)}`;
+  return `${caller} -> ${called}${port}: ${requestText(request, to.serverName)}`;
 }
 
-function whatText(request: AskedView["request"], serverName: string | undefined): string {
+function requestText(request: CallView["request"], serverName: string | undefined): string {
   if (request !== undefined) return `${request.method} ${request.path} (${request.host})`;
   return serverName === undefined ? "a connection" : `TLS for ${serverName}`;
 }
@@ -85,10 +89,10 @@ export async function explanationText(
   also: readonly string[],
   colours: ExplainColours,
 ): Promise<string> {
-  const { verdict, reason, asked, steps, admit, notes } = explanation;
+  const { verdict, reason, asked: query, steps, admit, notes } = explanation;
   const { red, green, bold } = colours;
   const word = verdict === "denied" ? red("DENIED") : green("ALLOWED");
-  const lines = [`${bold(word)}  ${clean(callText(asked, also))}`, clean(reason), ""];
+  const lines = [`${bold(word)}  ${clean(callText(query, also))}`, clean(reason), ""];
   for (const step of steps) lines.push(...stepLines(step, colours));
   if (admit.length > 0) lines.push("", bold("to admit it:"));
   for (const change of admit) lines.push(...(await changeLines(change, colours)));
@@ -96,18 +100,18 @@ export async function explanationText(
   return lines.join("\n");
 }
 
-function callText({ from, to, request }: AskedView, also: readonly string[]): string {
+function callText({ from, to, request }: CallView, also: readonly string[]): string {
   const caller = from.identity ?? `plaintext from ${from.address ?? "somewhere"}`;
   const called = [to.workload, ...also].join(", ");
-  return `${caller} -> ${called} port ${to.port}: ${whatText(request, to.serverName)}`;
+  return `${caller} -> ${called} port ${to.port}: ${requestText(request, to.serverName)}`;
 }
 
 function stepLines(
-  { kind, name, says, outcome, rules, rulesOmitted }: ExplainStep,
+  { kind, name, says: summary, outcome, rules, rulesOmitted }: ExplainStep,
   colours: ExplainColours,
 ): string[] {
   const { dim } = colours;
-  const title = clean(`${kind} ${name ?? "(none: the default)"} ${says}`);
+  const title = clean(`${kind} ${name ?? "(none: the default)"} ${summary}`);
   const head = `  ${title}: ${OUTCOMES[outcome](colours)}`;
   const lines = rules.flatMap((rule) => ruleLines(rule, colours));
   const more = rulesOmitted > 0 ? [dim(`      and ${rulesOmitted} further rules`)] : [];
@@ -128,10 +132,10 @@ function ruleLines({ path, outcome, clauses }: RuleTrace, { dim, bold }: Explain
   return clauses.map((clause) => `    ${path}${clauseText(clause, dim)}`);
 }
 
-function clauseText({ path, has, omitted, asked }: ClauseMiss, dim: Paint): string {
+function clauseText({ path, has, omitted, asked: query }: ClauseMiss, dim: Paint): string {
   const listed = has.map(clean).join(", ") || "nothing";
   const more = omitted > 0 ? dim(` and ${omitted} more`) : "";
-  return `${path === "" ? "" : `.${clean(path)}`}: has ${listed}${more}; asked ${clean(asked)}`;
+  return `${path === "" ? "" : `.${clean(path)}`}: has ${listed}${more}; asked ${clean(query)}`;
 }
 
 async function changeLines(change: PolicyChange, colours: ExplainColours): Promise<string[]> {

@@ -4,7 +4,7 @@ import { lineDiff } from "../../agent/base/line-diff.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { processTerminal } from "../base/terminal.ts";
 import { waitForAgents } from "../client/wait-for-agents.ts";
-import { tellFailure } from "../run.ts";
+import { reportFailure } from "../run.ts";
 import { print, shortDuration, tableText } from "./output.ts";
 
 test("a table lines its columns up, without borders or trailing spaces", async () => {
@@ -40,11 +40,11 @@ test.each(["json", "yaml"] as const)("nor do they as %s", async (format) => {
 });
 
 test("nor in a failure, whose lines stay", async () => {
-  const said: string[] = [];
-  const terminal = { ...processTerminal(), err: (text: string) => void said.push(text) };
+  const errorLines: string[] = [];
+  const terminal = { ...processTerminal(), err: (text: string) => void errorLines.push(text) };
   const failure = new CommandFailure("refused:\n  vm1: \u001b[2Jx", "do\u009b2J this");
-  await tellFailure(failure, { ...terminal, isColour: false });
-  expect(said).toEqual(["error: refused:\n  vm1:  [2Jx", "do 2J this"]);
+  await reportFailure(failure, { ...terminal, isColour: false });
+  expect(errorLines).toEqual(["error: refused:\n  vm1:  [2Jx", "do 2J this"]);
 });
 
 test("an agent's reasons stay on its host's line", async () => {

@@ -1,5 +1,5 @@
 // What commands print: a table for people, JSON or YAML for programs. Packages load when they are used.
-import { inertJson } from "../../agent/base/log.ts";
+import { escapeJsonForTerminal } from "../../agent/base/log.ts";
 import { usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
 
@@ -81,16 +81,16 @@ const plain = (text: string): string => text;
 
 /** Control characters, line separators, and marks that change the direction of the text around them. */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is taken out
-const STEERING = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
+const UNSAFE_CHARACTERS = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
 
 /** What others wrote must not steer the reader's terminal (escape sequences), nor break the table's lines. */
-export const clean = (text: string): string => text.replaceAll(STEERING, " ");
+export const clean = (text: string): string => text.replaceAll(UNSAFE_CHARACTERS, " ");
 
 /** The same for a text of several lines. */
 export const cleanLines = (text: string): string => text.split("\n").map(clean).join("\n");
 
 export const jsonText = (value: unknown, indent?: number): string =>
-  inertJson(JSON.stringify(value, undefined, indent));
+  escapeJsonForTerminal(JSON.stringify(value, undefined, indent));
 
 export async function colours(isColour: boolean) {
   const { picocolors } = await import("./colour-package.ts");
@@ -98,7 +98,7 @@ export async function colours(isColour: boolean) {
 }
 
 /** `3d`, `4h`, `12m`, `40s`: to compare at a glance. */
-export const clockWords = (aheadMs: number): string =>
+export const clockSkewText = (aheadMs: number): string =>
   `its clock is ${shortDuration(Math.abs(aheadMs))} ${aheadMs < 0 ? "behind" : "ahead"}`;
 
 export function shortDuration(ms: number): string {

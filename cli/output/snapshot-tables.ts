@@ -1,5 +1,5 @@
 // The snapshot as people read it; see agent/policy/snapshot.ts.
-import type { LookedUpName } from "../../agent/api/session/admin.ts";
+import type { DnsNameStatus } from "../../agent/api/session/admin.ts";
 import type {
   Authorization,
   AuthorizationRule,
@@ -108,7 +108,7 @@ function servedRows(
 
 export function endpointsTable(
   { clusters, endpoints }: Snapshot,
-  names: readonly LookedUpName[],
+  names: readonly DnsNameStatus[],
 ): Table {
   const rows = clusters.flatMap((cluster) =>
     cluster.endpoints.length === 0
@@ -116,12 +116,12 @@ export function endpointsTable(
       : cluster.endpoints.flatMap((index) => {
           const endpoint = endpoints[index];
           if (endpoint === undefined) return [[cluster.name, cluster.balancer, "?", "", ""]];
-          const by = wayTo(endpoint.mesh);
+          const by = transportText(endpoint.mesh);
           const known = names.find(({ name }) => name === endpoint.address);
-          return placesOf(endpoint, known).map((place) => [
+          return addressesOf(endpoint, known).map((address) => [
             cluster.name,
             cluster.balancer,
-            place,
+            address,
             String(endpoint.weight),
             by,
           ]);
@@ -134,7 +134,7 @@ export function endpointsTable(
   };
 }
 
-function wayTo(mesh: Snapshot["endpoints"][number]["mesh"]): string {
+function transportText(mesh: Snapshot["endpoints"][number]["mesh"]): string {
   if (mesh === undefined) return "plaintext";
   const gateways = mesh.gateways?.map(({ address, port }) => `${bracketed(address)}:${port}`) ?? [];
   const way = gateways.length === 0 ? "" : `, by gateway ${gateways.join(" or ")}`;
@@ -142,26 +142,26 @@ function wayTo(mesh: Snapshot["endpoints"][number]["mesh"]): string {
 }
 
 /** Itself; where it is a host name, each address that it leads to, and how fresh and whose word that is. */
-function placesOf(
+function addressesOf(
   { id, port, lookup }: Snapshot["endpoints"][number],
-  known: LookedUpName | undefined,
+  known: DnsNameStatus | undefined,
 ): string[] {
   if (lookup === undefined) return [id];
   if (known?.isUsed !== true) return [`${id} (not looked up: nobody here uses it)`];
   const { addresses, first, failure, ageSeconds, ttlSeconds, resolver, refused } = known;
   const used = lookup.takes === "all" ? addresses : first === undefined ? [] : [first];
-  const answer =
+  const freshness =
     ageSeconds === undefined
       ? []
       : [
           `${shortDuration(ageSeconds * 1_000)} old, for ${shortDuration((ttlSeconds ?? 0) * 1_000)}, from ${resolver}`,
         ];
-  const words = [
-    ...answer,
+  const details = [
+    ...freshness,
     ...(failure === undefined ? [] : [`${ageSeconds === undefined ? "" : "stale: "}${failure}`]),
     ...(refused.length === 0 ? [] : [`not dialled: ${refused.join(", ")}`]),
   ];
-  const of = `${id}: ${words.join("; ") || "being looked up"}`;
+  const of = `${id}: ${details.join("; ") || "being looked up"}`;
   return used.length === 0
     ? [`none (${of})`]
     : used.map((ip) => `${bracketed(ip)}:${port} (${of})`);
@@ -191,7 +191,7 @@ function workloadRows(workload: LocalWorkload): string[][] {
 }
 
 function authorizationRows(authorization: Authorization): string[][] {
-  const { outside = [], deny, allow, audit = [], dryRun } = authorization;
+  const { outside: extAuthz = [], deny, allow, audit = [], dryRun } = authorization;
   const rowsOf = (word: string, policies: Authorization["allow"]): string[][] =>
     policies.flatMap(({ policy, rules }) =>
       rules.length === 0
@@ -201,7 +201,7 @@ function authorizationRows(authorization: Authorization): string[][] {
   const isTried = ({ policy }: AuthorizationRules): boolean =>
     ![...deny, ...allow].some((one) => one.policy === policy);
   return [
-    ...outside.flatMap(({ authority, policies }) => rowsOf(`ask ${authority.name}:`, policies)),
+    ...extAuthz.flatMap(({ provider, policies }) => rowsOf(`ask ${provider.name}:`, policies)),
     ...(deny.length + allow.length === 0 ? [["none", "everybody may do everything"]] : []),
     ...rowsOf("deny", deny),
     ...rowsOf("allow", allow),

@@ -9,7 +9,7 @@ import { joinHost } from "../../agent/control/identity/join.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import * as exchanges from "../client/exchange.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-farewell-"));
@@ -39,7 +39,9 @@ afterAll(async () => {
 
 async function joined(host: string): Promise<string> {
   const request = { host, serviceAccounts: [], ttlSeconds: 3_600 };
-  const made = await ask<{ token: string }>(registry, "POST", "/v1/tokens", request, { operator });
+  const made = await apiRequest<{ token: string }>(registry, "POST", "/v1/tokens", request, {
+    operator,
+  });
   const stateDir = `${directory}/${host}`;
   const deps = { wallMs: () => Date.now(), log: SILENT_LOG };
   const done = await joinHost(made.body.token, stateDir, deps);
@@ -47,13 +49,13 @@ async function joined(host: string): Promise<string> {
   return stateDir;
 }
 const members = async (): Promise<readonly string[]> =>
-  (await ask<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })).body.hosts.map(
-    ({ name }) => name,
-  );
+  (
+    await apiRequest<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })
+  ).body.hosts.map(({ name }) => name);
 const leave = (stateDir: string, ...words: readonly string[]) => {
   const redirect = () => Promise.resolve({ is: "done", text: "" } as const);
-  const places = ["--state-dir", stateDir, "--admin-socket", `${stateDir}/admin.sock`];
-  return meshctl(["leave", ...words, ...places], { programs: { redirect } });
+  const pathOptions = ["--state-dir", stateDir, "--admin-socket", `${stateDir}/admin.sock`];
+  return meshctl(["leave", ...words, ...pathOptions], { programs: { redirect } });
 };
 
 test("a host that leaves is forgotten by its server, and says so", async () => {
@@ -93,8 +95,11 @@ test("without its server a host leaves all the same, and an operator is told wha
   const expelled = await meshctl(["expel", "vm-3"], { env });
   expect(expelled.out).toMatch(/^vm-3 is a member no more, as of version \d+\.\d+$/);
   expect(await members()).toEqual([]);
-  const nobody = await meshctl(["expel", "vm-3"], { env });
-  expect(nobody).toMatchObject({ exitCode: 1, err: expect.stringContaining('no host "vm-3"') });
+  const unknownHost = await meshctl(["expel", "vm-3"], { env });
+  expect(unknownHost).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining('no host "vm-3"'),
+  });
 });
 
 test("a host that never joined tells nobody", async () => {

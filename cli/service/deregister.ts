@@ -5,7 +5,7 @@ import { exchange } from "../client/exchange.ts";
 import { dialServer, parseServerUrl } from "../client/server-connection.ts";
 import { readHostFiles } from "../host/state.ts";
 
-export type Farewell =
+export type DeregisterResult =
   /** This host never joined. */
   | { readonly is: "nobody" }
   | { readonly is: "told"; readonly host: string }
@@ -16,38 +16,38 @@ export type Farewell =
   | { readonly is: "untold"; readonly host: string; readonly why: string };
 
 /** Each server, from connect to answer. */
-const ANSWER_MS = 5_000;
+const RESPONSE_TIMEOUT_MS = 5_000;
 
-export async function sayFarewell(stateDir: string): Promise<Farewell> {
+export async function deregisterHost(stateDir: string): Promise<DeregisterResult> {
   const files = readHostFiles(stateDir);
   if (files === undefined) return { is: "nobody" };
   if (!files.ok) return { is: "untold", host: "HOST", why: files.error.why };
   const { host, servers, rootsPem, own } = files.value;
   if (own === undefined) return { is: "untold", host, why: "its certificate cannot be read" };
   const reasons: string[] = [];
-  let isKept = false;
+  let hasOtherSession = false;
   for (const server of servers) {
-    const refusal = await tell(server, rootsPem, own);
+    const refusal = await sendDelete(server, rootsPem, own);
     if (refusal === undefined) return { is: "told", host };
     if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };
-    isKept ||= refusal.code === "session_elsewhere"; // The server with that session may be next, and can decide.
+    hasOtherSession ||= refusal.code === "session_elsewhere"; // The server with that session may be next, and can decide.
     reasons.push(`${server}: ${refusal.why}`);
   }
-  if (isKept) return { is: "kept", host, why: reasons.join("; ") };
+  if (hasOtherSession) return { is: "kept", host, why: reasons.join("; ") };
   return { is: "untold", host, why: reasons.join("; ") || "its files name no server" };
 }
 
 /** Undefined: it knows. Else why not. */
-async function tell(
+async function sendDelete(
   server: string,
   roots: string,
   own: { readonly cert: string; readonly key: string },
 ): Promise<Refusal | undefined> {
   try {
     const url = parseServerUrl(server);
-    const socket = await dialServer(url, roots, { timeoutMs: ANSWER_MS, own });
+    const socket = await dialServer(url, roots, { timeoutMs: RESPONSE_TIMEOUT_MS, own });
     const request = { method: "DELETE", path: "/v1/self", host: url.host };
-    const { status, body } = await exchange(socket, request, ANSWER_MS);
+    const { status, body } = await exchange(socket, request, RESPONSE_TIMEOUT_MS);
     if (status === 200) return undefined;
     const { code, message } = errorIn(body);
     return { code, why: `${status} ${message}` };

@@ -16,10 +16,10 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { readSecret } from "../base/secret.ts";
 import { AdminClient } from "../client/admin-client.ts";
-import type { Surroundings } from "../client/command-context.ts";
+import type { CommandContext } from "../client/command-context.ts";
 import { clean } from "../output/output.ts";
 import { startService } from "./install.ts";
-import { readStanding } from "./membership.ts";
+import { readMembership } from "./membership.ts";
 import { run, runOrFail } from "./system.ts";
 import { AGENT_UNIT, CONTAINERS_UNIT, REDIRECT_UNIT } from "./unit-files.ts";
 
@@ -31,7 +31,7 @@ export interface FirstBoot {
   readonly prepare: (() => Promise<void>) | undefined;
 }
 
-const FILE_LOOK_MS = 1_000;
+const FILE_POLL_MS = 1_000;
 const RETRY = { baseMs: 1_000, maxMs: 30_000 };
 /** Refusals that a retry with the same token can overcome. */
 const TEMPORARY = ["unreachable", "wrong_clock", "group_full", "name_taken"];
@@ -46,32 +46,32 @@ export const stagingOf = (stateDir: string): readonly [joining: string, joined: 
 ];
 
 /** Resolves when the host is a member, however long that takes. Throws CommandFailure if only an operator can help. */
-export async function joinWhenReady(around: Surroundings, boot: FirstBoot): Promise<void> {
+export async function joinWhenReady(cli: CommandContext, boot: FirstBoot): Promise<void> {
   const [joining, joined] = stagingOf(boot.stateDir);
   const hasResult = existsSync(joined) || existsSync(join(joining, "host.json"));
-  if (!hasResult && !(await joinIfNeeded(around, boot))) return;
+  if (!hasResult && !(await joinIfNeeded(cli, boot))) return;
   if (!existsSync(joined)) renameSync(joining, joined);
   installResult(joined, boot);
 }
 
 /** False: there is nothing to do. */
-async function joinIfNeeded(around: Surroundings, boot: FirstBoot): Promise<boolean> {
-  const { terminal, programs } = around;
+async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boolean> {
+  const { terminal, programs } = cli;
   const [joining] = stagingOf(boot.stateDir);
   const backoff = new Backoff(RETRY, new SeededRandom(randomInt(2 ** 31)));
-  let [told, isPrepared] = ["", false];
+  let [lastReason, isPrepared] = ["", false];
   const pause = (reason: string, ms: number): Promise<void> => {
-    if (reason !== told) terminal.err(clean(reason));
-    told = reason;
+    if (reason !== lastReason) terminal.err(clean(reason));
+    lastReason = reason;
     return terminal.sleep(ms);
   };
   for (;;) {
     // Asked again before each attempt: an operator may have joined this host by hand meanwhile.
     const need = await needOf(boot);
     if (need === undefined) return false;
-    const token = await readToken(around, boot.tokenFile);
+    const token = await readToken(cli, boot.tokenFile);
     if (!token.isReady) {
-      await pause(`${need.reason}; waiting for a token: ${token.text}`, need.lookMs);
+      await pause(`${need.reason}; waiting for a token: ${token.text}`, need.pollMs);
       continue;
     }
     if (!isPrepared) await boot.prepare?.();
@@ -94,27 +94,27 @@ interface Need {
   /** The name that this machine had before. */
   readonly host?: string;
   /** Between two looks for the token file. Each look of a former member costs the server a request. */
-  readonly lookMs: number;
+  readonly pollMs: number;
 }
 
 /** Undefined: this host needs no join, as far as can be known. */
 async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefined> {
   if (prepare !== undefined && (await isAgentConnected())) return undefined;
-  const standing = await readStanding(stateDir);
-  switch (standing.is) {
+  const membership = await readMembership(stateDir);
+  switch (membership.is) {
     case "member":
     case "unknown":
       return undefined;
     case "never_joined":
-      return { reason: "this host was in no mesh", lookMs: FILE_LOOK_MS };
+      return { reason: "this host was in no mesh", pollMs: FILE_POLL_MS };
     case "removed": {
       if (prepare !== undefined && isAgentKeptStopped()) return undefined; // A join would start it.
-      const { host, reason } = standing;
-      return { reason: clean(`the server refused ${host} (${reason})`), host, lookMs: RETRY.maxMs };
+      const { host, reason } = membership;
+      return { reason: clean(`the server refused ${host} (${reason})`), host, pollMs: RETRY.maxMs };
     }
     case "expelled":
       throw new CommandFailure(
-        `an operator expelled ${clean(standing.host)}, so it does not join again by itself`,
+        `an operator expelled ${clean(membership.host)}, so it does not join again by itself`,
         "`meshctl join --token-file FILE` joins it again; `meshctl leave` ends these checks",
       );
   }
@@ -130,14 +130,14 @@ const isAgentKeptStopped = (): boolean =>
 /** Spares the servers a request a minute from every healthy host. */
 const isAgentConnected = (): Promise<boolean> =>
   new AdminClient().status().then(
-    ({ server, snapshotFrom, troubles = [] }) =>
-      server.isConnected && snapshotFrom === "server" && troubles.length === 0,
+    ({ server, snapshotFrom, warnings = [] }) =>
+      server.isConnected && snapshotFrom === "server" && warnings.length === 0,
     () => false, // No agent runs.
   );
 
 /** `text`: the token, or else why there is none yet. A file that is empty or half written is read again later. */
 async function readToken(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   file: string,
 ): Promise<{ readonly isReady: boolean; readonly text: string }> {
   const stats = statSync(file, { throwIfNoEntry: false });

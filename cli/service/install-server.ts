@@ -2,7 +2,7 @@
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { CommandFailure } from "../base/failure.ts";
-import { installExecutable, refuseSources, writeMissing, writeWhole } from "./install.ts";
+import { installExecutable, refuseSources, writeAtomically, writeMissing } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";
 import {
   SERVER_CONFIG,
@@ -21,10 +21,10 @@ const CONFIG_HEAD = `# Options of the config server, one a line, as \`meshctl se
 /** Resolves to the URL under which hosts reach the server. `lines`: its options, as they stand in its file. `secret`: a file that it must
  *  be able to read. */
 export function installServer(lines: readonly string[], secret: string | undefined): string {
-  refuse(lines);
+  preflight(lines);
   installExecutable();
   writeMissing(SERVER_FILES);
-  if (!existsSync(SERVER_CONFIG)) writeWhole(SERVER_CONFIG, configText(lines));
+  if (!existsSync(SERVER_CONFIG)) writeAtomically(SERVER_CONFIG, configText(lines));
   runOrFail(AGAIN, "systemd-sysusers", basename(SERVER_SYSUSERS));
   if (secret !== undefined) refuseSecret(secret);
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(SERVER_TMPFILES));
@@ -37,7 +37,7 @@ export function installServer(lines: readonly string[], secret: string | undefin
 const configText = (lines: readonly string[]): string =>
   `${CONFIG_HEAD}${lines.map((line) => `${line}\n`).join("")}`;
 
-function refuse(lines: readonly string[]): void {
+function preflight(lines: readonly string[]): void {
   if (!isSystemdHost() || !isRoot())
     throw new CommandFailure(
       isRoot() ? "this machine has no systemd" : "only root can install a service",
@@ -67,10 +67,10 @@ function refuseSecret(file: string): void {
 }
 
 function start(): void {
-  const { code, said } = run("systemctl", "restart", SERVER_UNIT);
+  const { code, stderr } = run("systemctl", "restart", SERVER_UNIT);
   if (code === 0) return;
   const log = run("journalctl", "-u", SERVER_UNIT, "-n", "20", "-o", "cat").out.split("\n");
-  const reason = log.findLast((line) => line.startsWith("error:")) ?? said;
+  const reason = log.findLast((line) => line.startsWith("error:")) ?? stderr;
   throw new CommandFailure(
     `${SERVER_UNIT} does not start: ${reason}`,
     `\`journalctl -u ${SERVER_UNIT} -n 50\` says more; it goes on trying`,

@@ -15,7 +15,7 @@ import {
 import { basename, dirname } from "node:path";
 import { CommandFailure } from "../base/failure.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
-import { asksResolved, isRoot, isSystemdHost, restartResolved, runOrFail } from "./system.ts";
+import { isRoot, isSystemdHost, restartResolved, runOrFail, usesNssResolve } from "./system.ts";
 import {
   AGENT_CONFIG,
   AGENT_CONFIG_TEXT,
@@ -35,7 +35,7 @@ import {
   type UnitFile,
 } from "./unit-files.ts";
 
-const LOOK = `\`journalctl -u ${AGENT_UNIT} -n 50\` says why`;
+const SEE_JOURNAL = `\`journalctl -u ${AGENT_UNIT} -n 50\` says why`;
 const AGAIN = "mend it, then join with the same token: it was not used";
 const START = `mend it, then: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
 
@@ -65,11 +65,11 @@ export function refuseInstall(): CommandFailure | undefined {
 /** All that can fail before the token is used. A host that has not joined runs nothing of it. */
 export function installService(): void {
   installExecutable();
-  const asks = asksResolved();
-  const files = AGENT_FILES.filter(({ path }) => asks || path !== RESOLVED_OPTIONS);
-  const isResolvedNew = asks && !existsSync(RESOLVED_OPTIONS);
+  const usesResolved = usesNssResolve();
+  const files = AGENT_FILES.filter(({ path }) => usesResolved || path !== RESOLVED_OPTIONS);
+  const isResolvedNew = usesResolved && !existsSync(RESOLVED_OPTIONS);
   writeMissing(files);
-  if (!existsSync(AGENT_CONFIG)) writeWhole(AGENT_CONFIG, AGENT_CONFIG_TEXT);
+  if (!existsSync(AGENT_CONFIG)) writeAtomically(AGENT_CONFIG, AGENT_CONFIG_TEXT);
   if (isResolvedNew) restartResolved();
   runOrFail(AGAIN, "systemd-sysusers", basename(SYSUSERS));
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(TMPFILES));
@@ -98,12 +98,12 @@ export function startService(stateDir: string): void {
   runOrFail(START, "chown", "-hR", `${AGENT_USER}:${AGENT_USER}`, stateDir);
   runOrFail(START, "systemctl", "enable", "--quiet", REDIRECT_UNIT, AGENT_UNIT);
   runOrFail(START, "systemctl", "enable", "--quiet", "--now", CONTAINERS_UNIT);
-  runOrFail(LOOK, "systemctl", "restart", AGENT_UNIT);
+  runOrFail(SEE_JOURNAL, "systemctl", "restart", AGENT_UNIT);
 }
 
 /** Files of a package stay the only ones of their name. */
 export function writeMissing(files: readonly UnitFile[]): void {
-  for (const { path, text } of files) if (!isPackagedFile(path)) writeWhole(path, text);
+  for (const { path, text } of files) if (!isPackagedFile(path)) writeAtomically(path, text);
 }
 
 /** By rename: a running executable keeps its file, and no moment has half of one. */
@@ -119,7 +119,7 @@ export function installExecutable(): void {
   flush(dirname(EXECUTABLE));
 }
 
-export function writeWhole(path: string, text: string): void {
+export function writeAtomically(path: string, text: string): void {
   mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
   const draft = `${path}.new`;
   writeFileSync(draft, text, { mode: 0o644 });

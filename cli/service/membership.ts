@@ -6,7 +6,7 @@ import { exchange } from "../client/exchange.ts";
 import { dialServer, parseServerUrl } from "../client/server-connection.ts";
 import { type HostFiles, readHostFiles, readStateFile } from "../host/state.ts";
 
-export type Standing =
+export type Membership =
   | { readonly is: "never_joined" }
   | { readonly is: "member"; readonly host: string }
   /** No server gave a verdict, or the host's files cannot be read. */
@@ -15,29 +15,29 @@ export type Standing =
   | { readonly is: "removed" | "expelled"; readonly host: string; readonly reason: string };
 
 /** For each server, from connect to answer. */
-const ANSWER_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 10_000;
 
 /** Asks every server. One that knows the host outweighs the others, which may be behind. */
-export async function readStanding(stateDir: string): Promise<Standing> {
+export async function readMembership(stateDir: string): Promise<Membership> {
   const files = readHostFiles(stateDir);
   if (files === undefined) return { is: "never_joined" };
   if (!files.ok) return { is: "unknown" };
   const { host, servers } = files.value;
-  const answers = await Promise.all(servers.map((server) => ask(server, files.value)));
-  if (answers.some((answer) => answer?.isMember === true)) return { is: "member", host };
-  const refusal = answers.find((answer) => answer?.isMember === false);
+  const responses = await Promise.all(servers.map((server) => queryServer(server, files.value)));
+  if (responses.some((response) => response?.isMember === true)) return { is: "member", host };
+  const refusal = responses.find((response) => response?.isMember === false);
   if (refusal === undefined) return { is: "unknown" };
   return { is: wasExpelled(stateDir) ? "expelled" : "removed", host, reason: `${refusal.reason}` };
 }
 
 /** Undefined: the server is unreachable, untrusted, or too old for the question. */
-async function ask(server: string, { rootsPem, own }: HostFiles) {
+async function queryServer(server: string, { rootsPem, own }: HostFiles) {
   if (own === undefined) return undefined;
   try {
     const url = parseServerUrl(server);
-    const socket = await dialServer(url, rootsPem, { timeoutMs: ANSWER_MS, own });
+    const socket = await dialServer(url, rootsPem, { timeoutMs: RESPONSE_TIMEOUT_MS, own });
     const request = { method: "GET", path: "/v1/membership", host: url.host };
-    const { status, body } = await exchange(socket, request, ANSWER_MS);
+    const { status, body } = await exchange(socket, request, RESPONSE_TIMEOUT_MS);
     return status === 200 ? (JSON.parse(body) as MembershipResponse) : undefined;
   } catch {
     return undefined; // The agent logs why it cannot reach a server.

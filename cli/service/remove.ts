@@ -35,10 +35,10 @@ const hasUnits = (): boolean =>
 /** First of all: a running agent would put its redirect back. Resolves when there is none. */
 export async function stopAgent(options: AgentOptions, terminal: Terminal): Promise<boolean> {
   if (hasUnits()) {
-    const look = `\`systemctl status ${AGENT_UNIT}\` shows what holds it`;
+    const hint = `\`systemctl status ${AGENT_UNIT}\` shows what holds it`;
     for (const unit of [JOIN_UNIT, AGENT_UNIT, REDIRECT_UNIT, CONTAINERS_UNIT]) {
       if (run("systemctl", "cat", unit).code !== 0) continue;
-      runOrFail(look, "systemctl", "disable", "--quiet", "--now", unit);
+      runOrFail(hint, "systemctl", "disable", "--quiet", "--now", unit);
     }
     run("systemctl", "stop", ...UNDO_UNITS); // fails where an earlier version installed the units
     run("systemctl", "reset-failed", JOIN_UNIT, AGENT_UNIT, REDIRECT_UNIT); // fails when none had failed

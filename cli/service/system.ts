@@ -9,16 +9,16 @@ export const isSystemdHost = (): boolean => existsSync("/run/systemd/system");
 
 export const isRoot = (): boolean => process.getuid?.() === 0;
 
-export interface Ran {
+export interface RunResult {
   readonly code: number;
-  readonly said: string;
+  readonly stderr: string;
   readonly out: string;
 }
 
 /** A unit that does not come up is told after its own TimeoutStartSec, so this is longer. */
 const RUN_MAX_MS = 60_000;
 
-export function run(...command: readonly string[]): Ran {
+export function run(...command: readonly string[]): RunResult {
   const [file = "", ...args] = command;
   const PATH = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`;
   const env = { ...process.env, LC_ALL: "C", PATH };
@@ -26,20 +26,20 @@ export function run(...command: readonly string[]): Ran {
   const missing = done.error === undefined ? "" : done.error.message;
   return {
     code: done.status ?? 127,
-    said: `${done.stderr ?? ""}${missing}`.trim(),
+    stderr: `${done.stderr ?? ""}${missing}`.trim(),
     out: (done.stdout ?? "").trim(),
   };
 }
 
 export function runOrFail(next: string, ...command: readonly string[]): void {
-  const { code, said } = run(...command);
+  const { code, stderr } = run(...command);
   if (code !== 0)
-    throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${said}`, next);
+    throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${stderr}`, next);
 }
 
 /** Programs of this host ask systemd-resolved without DNS (nss-resolve(8)). As the agent reads it (agent/os/host/host-resolvers.ts). */
-export const asksResolved = (): boolean =>
+export const usesNssResolve = (): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(readText("/etc/nsswitch.conf") ?? "");
 
 /** So that it reads its options again, where it runs. */
-export const restartResolved = (): Ran => run("systemctl", "try-restart", "systemd-resolved");
+export const restartResolved = (): RunResult => run("systemctl", "try-restart", "systemd-resolved");

@@ -9,19 +9,19 @@ import {
   type StartResponse,
 } from "../../agent/api/operator/oidc.ts";
 import type { Clock } from "../../agent/base/clock.ts";
-import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
+import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { makeSecret } from "../ca/secrets.ts";
 import type { Vault } from "../ca/vault.ts";
-import type { CodeChecks, ProviderClient, Vouched } from "./provider-client.ts";
-import type { LoginBook, Provider } from "./session-store.ts";
+import type { CodeChecks, ProviderClient, VerifiedLogin } from "./provider-client.ts";
+import type { Provider, SessionStore } from "./session-store.ts";
 
 export const LOGIN_LIFETIME_MS = 10 * 60_000;
 /** Each login is a version in the bounded audit. */
-const LOGINS_PER_PERSON: Budget = { burst: 30, regainMs: 60_000 };
+const LOGINS_PER_USER: Budget = { burst: 30, refillMs: 60_000 };
 const HANDLE = "login/handle";
-const SUBJECTS_SHOWN_MAX = 30;
+const SUBJECTS_LISTED_MAX = 30;
 
 export interface LoginFailure {
   readonly status: 400 | 403 | 404 | 409 | 429 | 502;
@@ -31,7 +31,7 @@ export interface LoginFailure {
 }
 
 /** The page at an origin, or the CLI. */
-export type Asker = { readonly origin: string } | { readonly isPasted: boolean };
+export type LoginClient = { readonly origin: string } | { readonly isPasted: boolean };
 
 interface Handle {
   readonly issuer: string;
@@ -41,7 +41,7 @@ interface Handle {
 }
 
 interface LoginsDeps {
-  readonly book: LoginBook;
+  readonly sessions: SessionStore;
   readonly vault: Vault;
   readonly clock: Clock;
   readonly log: Log;
@@ -59,24 +59,24 @@ const STALE: LoginFailure = {
 
 export class Logins {
   readonly #deps: LoginsDeps;
-  readonly #budgets: Budgets;
+  readonly #rateLimiter: KeyedRateLimiter;
 
   constructor(deps: LoginsDeps) {
     this.#deps = deps;
-    this.#budgets = new Budgets(LOGINS_PER_PERSON, deps.clock);
+    this.#rateLimiter = new KeyedRateLimiter(LOGINS_PER_USER, deps.clock);
   }
 
   /** Reads the provider's discovery document, as a login would. */
   check(settings: ProviderRequest): Promise<Result<unknown, LoginFailure>> {
-    return this.#ask(settings, () => Promise.resolve());
+    return this.#callProvider(settings, () => Promise.resolve());
   }
 
-  async start(asker: Asker): Promise<Result<StartResponse, LoginFailure>> {
-    const provider = await this.#deps.book.provider();
+  async start(loginClient: LoginClient): Promise<Result<StartResponse, LoginFailure>> {
+    const provider = await this.#deps.sessions.provider();
     if (provider === undefined) return err(NO_PROVIDER);
-    const isPage = "origin" in asker;
+    const isPage = "origin" in loginClient;
     const [first = ""] = provider.urls;
-    if (isPage && !provider.urls.includes(asker.origin))
+    if (isPage && !provider.urls.includes(loginClient.origin))
       return err({
         ...{
           status: 400,
@@ -91,8 +91,8 @@ export class Logins {
         HANDLE,
         JSON.stringify({ issuer: provider.issuer, isPage, untilMs, flow } satisfies Handle),
       );
-    return this.#ask(provider, async (client) => {
-      if (!isPage && !asker.isPasted && provider.hasDeviceFlow) {
+    return this.#callProvider(provider, async (client) => {
+      if (!isPage && !loginClient.isPasted && provider.hasDeviceFlow) {
         // Many providers offer the device flow to some clients only. The code flow then serves.
         const started = await client.startDevice().catch(() => undefined);
         if (started !== undefined) {
@@ -101,7 +101,7 @@ export class Logins {
         }
       }
       const checks = {
-        redirectUri: (isPage ? asker.origin : first) + CALLBACK_PATH,
+        redirectUri: (isPage ? loginClient.origin : first) + CALLBACK_PATH,
         state: (isPage ? "" : CLI_STATE_PREFIX) + makeSecret(),
         nonce: makeSecret(),
         verifier: makeSecret(),
@@ -112,58 +112,60 @@ export class Logins {
 
   /** `from`: the client's address, for the audit; undefined for loopback. */
   async finish(
-    { handle: text, answer = "" }: FinishRequest,
+    { handle: text, answer: callbackUrl = "" }: FinishRequest,
     isPage: boolean,
     from = "loopback",
   ): Promise<Result<FinishResponse, LoginFailure>> {
-    const { book, vault, clock } = this.#deps;
-    const provider = await book.provider();
+    const { sessions, vault, clock } = this.#deps;
+    const provider = await sessions.provider();
     if (provider === undefined) return err(NO_PROVIDER);
     const handle = JSON.parse(vault.open(HANDLE, text) ?? "null") as Handle | null;
     if (handle?.issuer !== provider.issuer || handle.isPage !== isPage) return err(STALE);
     if (clock.wallMs() >= handle.untilMs) return err(STALE);
     const { flow } = handle;
-    const query = URL.parse(answer)?.searchParams;
+    const query = URL.parse(callbackUrl)?.searchParams;
     if ("state" in flow && query?.get("state") !== flow.state)
       return err({
         ...{ status: 400, code: "other_login", next: AGAIN },
         message: "this is not the whole URL at which this login ended in the browser",
       });
-    const vouched = await this.#ask<Vouched | "pending" | "slow_down">(provider, (client) =>
-      "state" in flow ? client.redeem(flow, `${query}`) : client.pollDevice(flow.deviceCode),
+    const verified = await this.#callProvider<VerifiedLogin | "pending" | "slow_down">(
+      provider,
+      (client) =>
+        "state" in flow ? client.redeem(flow, `${query}`) : client.pollDevice(flow.deviceCode),
     );
-    if (!vouched.ok) return vouched;
-    if (typeof vouched.value === "string") return ok({ is: vouched.value });
-    return this.#admit(vouched.value, provider, { isPage, from });
+    if (!verified.ok) return verified;
+    if (typeof verified.value === "string") return ok({ is: verified.value });
+    return this.#createSession(verified.value, provider, { isPage, from });
   }
 
-  async #admit(
-    vouched: Vouched,
+  async #createSession(
+    verified: VerifiedLogin,
     provider: Provider,
     client: { readonly isPage: boolean; readonly from: string },
   ): Promise<Result<FinishResponse, LoginFailure>> {
-    const { book, log } = this.#deps;
-    const { person } = vouched;
-    if (this.#budgets.take(person.name) > 0)
+    const { sessions, log } = this.#deps;
+    const { user } = verified;
+    if (this.#rateLimiter.take(user.name) > 0)
       return err({
-        ...{ status: 429, code: "too_many_logins", message: `${person.name} logs in too often` },
+        ...{ status: 429, code: "too_many_logins", message: `${user.name} logs in too often` },
         next: "wait a minute; scripts log in with an operator token",
       });
-    const begun = await book.begin(person, provider, client);
-    if (begun.ok) {
-      const { token, roles, expiresAtMs } = begun.value;
-      return ok({ is: "done", token, operator: person.name, roles, expiresAtMs });
+    const created = await sessions.create(user, provider, client);
+    if (created.ok) {
+      const { token, roles, expiresAtMs } = created.value;
+      return ok({ is: "done", token, operator: user.name, roles, expiresAtMs });
     }
-    log.warn("login refused", { operator: person.name, reason: begun.error, from: client.from });
-    if (begun.error === "changed") return err(STALE);
-    if (begun.error === "unbound") return err(unbound(vouched, provider));
+    log.warn("login refused", { operator: user.name, reason: created.error, from: client.from });
+    if (created.error === "changed") return err(STALE);
+    if (created.error === "unbound") return err(noRoleFailure(verified, provider));
     return err({
       ...{ status: 409, code: "too_many_sessions", message: "too many people are logged in" },
       next: "an admin ends sessions with `meshctl oidc revoke`",
     });
   }
 
-  async #ask<T>(
+  async #callProvider<T>(
     settings: ProviderRequest,
     step: (client: ProviderClient) => Promise<T>,
   ): Promise<Result<T, LoginFailure>> {
@@ -185,16 +187,19 @@ export class Logins {
 }
 
 /** Shows the person what the provider sent, since a missing claim is the usual mistake. */
-function unbound({ person, hasGroupsElsewhere }: Vouched, { groupsClaim }: Provider): LoginFailure {
-  const { name, subjects } = person;
-  const shown = subjects.slice(0, SUBJECTS_SHOWN_MAX).join(", ");
+function noRoleFailure(
+  { user, hasGroupsElsewhere }: VerifiedLogin,
+  { groupsClaim }: Provider,
+): LoginFailure {
+  const { name, subjects } = user;
+  const listed = subjects.slice(0, SUBJECTS_LISTED_MAX).join(", ");
   const hasGroups = subjects.some((one) => one.startsWith("group:"));
   const why = hasGroupsElsewhere
     ? ", and no groups because there are too many: use app roles (--groups-claim roles)"
     : `, and no groups in the claim "${groupsClaim}"`;
   return {
     ...{ status: 403, code: "no_role" },
-    message: `${name} has no role in this mesh. The provider sent ${shown}${hasGroups ? "" : why}`,
+    message: `${name} has no role in this mesh. The provider sent ${listed}${hasGroups ? "" : why}`,
     next: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
   };
 }

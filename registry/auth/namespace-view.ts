@@ -13,12 +13,12 @@ import { readServerHost } from "../../agent/policy/compile/gateways/gateway-serv
 import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
 import { isExportedTo } from "../../agent/policy/match/exported.ts";
-import { HostBook, meshHost, wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import { HostResolver, meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
 
 /** These forms mean the same service, whatever the mesh declares later. */
 const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;
 /** No namespace can have this name. A listener that takes it takes strangers. */
-const STRANGER = "-";
+const UNRELATED_NAMESPACE = "-";
 
 export interface ServerHost {
   readonly host: string;
@@ -43,13 +43,13 @@ function serviceNamesOf(document: ResourceDocument): readonly string[] {
 
 interface MeshIndex {
   readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
 }
 
 export class NamespaceView {
   readonly name: string;
   readonly #byKind: MeshIndex["byKind"];
-  readonly #hosts: HostBook;
+  readonly #hosts: HostResolver;
   readonly #allowsDangling: boolean;
 
   private constructor(name: string, { byKind, hosts }: MeshIndex, allowsDangling: boolean) {
@@ -90,8 +90,9 @@ export class NamespaceView {
     const isDeclared = this.#hosts.find(host, this.name) !== undefined;
     return this.#all("ServiceEntry").some(
       (entry) =>
-        hostsOf(entry).some((one) => one === meant || (!isDeclared && wildcardHolds(one, meant))) &&
-        isExportedTo(this.name, entry.metadata.namespace, readServiceEntry(entry).exportTo),
+        hostsOf(entry).some(
+          (one) => one === meant || (!isDeclared && wildcardMatches(one, meant)),
+        ) && isExportedTo(this.name, entry.metadata.namespace, readServiceEntry(entry).exportTo),
     );
   }
 
@@ -122,9 +123,9 @@ export class NamespaceView {
     const found = this.#find("KubernetesGateway", gateway);
     const spec = found && readKubernetesGateway(found).listeners.find((l) => l.name === listener);
     if (found === undefined || spec === undefined) return false;
-    const takes = (namespace: string): boolean =>
+    const accepts = (namespace: string): boolean =>
       selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, found.metadata.namespace, namespace);
-    return takes(this.name) && !takes(STRANGER);
+    return accepts(this.name) && !accepts(UNRELATED_NAMESPACE);
   }
 
   /** True if a RequestAuthentication already makes agents and servers fetch keys from this URL. */
@@ -138,9 +139,9 @@ export class NamespaceView {
     return this.#byKind.get(kind) ?? [];
   }
 
-  #find(kind: string, place: string): ResourceDocument | undefined {
+  #find(kind: string, qualifiedName: string): ResourceDocument | undefined {
     return this.#all(kind).find(
-      ({ metadata }) => `${metadata.namespace}/${metadata.name}` === place,
+      ({ metadata }) => `${metadata.namespace}/${metadata.name}` === qualifiedName,
     );
   }
 }
@@ -158,7 +159,7 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
   const entries = all("ServiceEntry").flatMap((document) =>
     hostsOf(document).map((host) => ({ host, name: host, namespace: "" })),
   );
-  return { byKind, hosts: new HostBook([...declared, ...entries]) };
+  return { byKind, hosts: new HostResolver([...declared, ...entries]) };
 }
 
 const hostsOf = (entry: ResourceDocument): string[] =>

@@ -5,7 +5,7 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import {
   type Access,
   type AccessChange,
-  DEAD_TOKEN_KEPT_MS,
+  DEAD_TOKEN_RETENTION_MS,
   type OperatorRecord,
   TOKEN_ID_CHARS,
   type TokenRecord,
@@ -18,7 +18,7 @@ export const OPERATOR_TTL_MIN_MS = 1_000;
 export const OPERATOR_TTL_MAX_MS = 366 * 86_400_000;
 
 /** Who asks, and when. */
-export interface By {
+export interface Actor {
   readonly who: string;
   readonly atMs: number;
 }
@@ -39,12 +39,12 @@ export const isUsable = ({ usedAtMs, expiresAtMs }: TokenRecord, nowMs: number):
   usedAtMs === undefined && nowMs < expiresAtMs;
 
 export const createOperator =
-  (wanted: NewOperator, { who, atMs }: By) =>
+  (wanted: NewOperator, { who, atMs }: Actor) =>
   ({
     operators,
     tokens,
   }: Access): Result<AccessChange, "operator_exists" | "too_many_operators"> => {
-    const dead = operators.filter((one) => isExpired(one, atMs - DEAD_TOKEN_KEPT_MS));
+    const dead = operators.filter((one) => isExpired(one, atMs - DEAD_TOKEN_RETENTION_MS));
     const { name, secretSha256, replaces } = wanted;
     const before = operators.find((one) => one.name === name);
     if (before !== undefined && !replaces && !isExpired(before, atMs))
@@ -62,37 +62,37 @@ export const createOperator =
     const verb = before === undefined ? "create operator" : "replace the token of operator";
     const limits = isAdmin(roles) ? "" : ` (${rolesOf(operator).join(", ")})`;
     // Operator tokens are rotated routinely, and that must not stop a fleet from scaling. After a leak the operator is revoked.
-    const invited = invitedBy(name, tokens, atMs).filter(
+    const joinTokens = joinTokensCreatedBy(name, tokens, atMs).filter(
       ({ group }) => group === undefined || !isAdmin(roles),
     );
     return ok({
       putOperators: [operator],
       removeOperators: dead.map((one) => one.name),
-      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
       who,
-      what: [`${verb} ${name}${limits}`, ...invited.map(revokedLine)],
+      what: [`${verb} ${name}${limits}`, ...joinTokens.map(revokedLine)],
       atMs,
     });
   };
 
 /** Keeps the token. An operator who is no admin any more loses the unused join tokens that the operator made. */
 export const setRoles =
-  (name: string, roles: readonly Role[], { who, atMs }: By) =>
+  (name: string, roles: readonly Role[], { who, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
-    const { readOnlySha256: _hash, writes: _writes, taps: _taps, ...kept } = before;
-    const operator = { ...kept, ...tokenFields(tokenHashOf(before), roles) };
-    const invited = isAdmin(roles) ? [] : invitedBy(name, tokens, atMs);
+    const { readOnlySha256: _hash, writes: _writes, taps: _taps, ...rest } = before;
+    const operator = { ...rest, ...tokenFields(tokenHashOf(before), roles) };
+    const joinTokens = isAdmin(roles) ? [] : joinTokensCreatedBy(name, tokens, atMs);
     const [old, now] = [before, operator].map((one) => rolesOf(one).join(", "));
     return ok({
       ...NOTHING,
       putOperators: [operator],
-      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
       who,
       what: [
         `change the roles of operator ${name} from ${old} to ${now}`,
-        ...invited.map(revokedLine),
+        ...joinTokens.map(revokedLine),
       ],
       atMs,
     });
@@ -100,7 +100,7 @@ export const setRoles =
 
 /** Never shortens. */
 export const extendOperator =
-  (name: string, ttlMs: number, { who, atMs }: By) =>
+  (name: string, ttlMs: number, { who, atMs }: Actor) =>
   ({ operators }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
@@ -111,22 +111,22 @@ export const extendOperator =
 
 /** Also revokes the unused join tokens that the operator made. */
 export const revokeOperator =
-  (name: string, { who, atMs }: By) =>
+  (name: string, { who, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     if (!operators.some((one) => one.name === name)) return err("not_found");
-    const invited = invitedBy(name, tokens, atMs);
+    const joinTokens = joinTokensCreatedBy(name, tokens, atMs);
     return ok({
       ...NOTHING,
       removeOperators: [name],
-      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
       who,
-      what: [`revoke operator ${name}`, ...invited.map(revokedLine)],
+      what: [`revoke operator ${name}`, ...joinTokens.map(revokedLine)],
       atMs,
     });
   };
 
 export const revokeToken =
-  (id: string, { who, atMs }: By) =>
+  (id: string, { who, atMs }: Actor) =>
   ({ tokens }: Access): Result<AccessChange, "not_found"> => {
     const found = tokens.find(
       (one) => one.secretSha256.slice(0, TOKEN_ID_CHARS) === id && isUsable(one, atMs),
@@ -137,13 +137,16 @@ export const revokeToken =
   };
 
 /** Revokes the unused join tokens that the operator made. */
-export function uninvite(
+export function revokeJoinTokensOf(
   name: string,
   tokens: readonly TokenRecord[],
   nowMs: number,
 ): Pick<AccessChange, "removeTokens" | "what"> {
-  const invited = invitedBy(name, tokens, nowMs);
-  return { removeTokens: invited.map((one) => one.secretSha256), what: invited.map(revokedLine) };
+  const joinTokens = joinTokensCreatedBy(name, tokens, nowMs);
+  return {
+    removeTokens: joinTokens.map((one) => one.secretSha256),
+    what: joinTokens.map(revokedLine),
+  };
 }
 
 /** `tokens`: as they were before the change. */
@@ -158,12 +161,12 @@ export function revokedGroupTokens(
 
 /** Ids of the usable group tokens that the operator created. */
 export const groupTokensOf = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
-  invitedBy(name, tokens, nowMs).flatMap(({ group, secretSha256 }) =>
+  joinTokensCreatedBy(name, tokens, nowMs).flatMap(({ group, secretSha256 }) =>
     group === undefined ? [] : secretSha256.slice(0, TOKEN_ID_CHARS),
   );
 
 /** Whoever had the operator's token may have kept these. */
-const invitedBy = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
+const joinTokensCreatedBy = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
   tokens.filter((one) => one.createdBy === name && isUsable(one, nowMs));
 
 const revokedLine = ({ host, group, secretSha256 }: TokenRecord): string =>

@@ -1,12 +1,12 @@
 // Whose token a secret is. Tokens are 256 random bits and kept as hashes: there is nothing to guess, and nothing to slow down.
 import {
   isAdmin,
-  leastRoles,
+  normalizeRoles,
   type Role,
-  tappedBy,
+  tappableNamespaces,
   tapperOf,
+  writableNamespaces,
   writerOf,
-  writtenBy,
 } from "../../agent/api/operator/roles.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
@@ -20,7 +20,7 @@ export const tokenHashOf = ({ secretSha256, readOnlySha256 }: OperatorRecord): s
 export const rolesOf = ({ readOnlySha256, writes = [], taps = [] }: OperatorRecord): Role[] =>
   readOnlySha256 === undefined
     ? ["admin"]
-    : leastRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
+    : normalizeRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
 
 /** The stored form of a token with these roles. An older server takes a writer's token for a read-only one. */
 export function tokenFields(
@@ -28,7 +28,10 @@ export function tokenFields(
   roles: readonly Role[],
 ): Pick<OperatorRecord, "secretSha256" | "readOnlySha256" | "writes" | "taps"> {
   if (isAdmin(roles)) return { secretSha256: sha256 };
-  const [writes, taps] = [writtenBy(leastRoles(roles)), tappedBy(leastRoles(roles))];
+  const [writes, taps] = [
+    writableNamespaces(normalizeRoles(roles)),
+    tappableNamespaces(normalizeRoles(roles)),
+  ];
   return {
     secretSha256: "",
     readOnlySha256: sha256,

@@ -4,7 +4,7 @@
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
-import { claimAt, type Person, personOf } from "./person.ts";
+import { claimAt, type OidcUser, userFromClaims } from "./oidc-user.ts";
 import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
 
 const TIMEOUT_SECONDS = 10;
@@ -19,8 +19,8 @@ export interface CodeChecks {
   readonly nonce: string;
   readonly verifier: string;
 }
-export interface Vouched {
-  readonly person: Person;
+export interface VerifiedLogin {
+  readonly user: OidcUser;
   /** Entra ID sends a pointer in place of more than 200 groups. */
   readonly hasGroupsElsewhere: boolean;
 }
@@ -39,10 +39,12 @@ export class ProviderClient {
     const { issuer, clientId, clientSecret, caPem } = settings;
     const fetcher = providerFetch(issuer, caPem);
     const document = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
-    const answer = await fetcher(document, { signal: AbortSignal.timeout(TIMEOUT_SECONDS * 1000) });
-    const found: unknown = answer.ok ? await answer.json().catch(() => undefined) : undefined;
+    const response = await fetcher(document, {
+      signal: AbortSignal.timeout(TIMEOUT_SECONDS * 1000),
+    });
+    const found: unknown = response.ok ? await response.json().catch(() => undefined) : undefined;
     if (!isMapping(found))
-      throw new Error(`${document} answered ${answer.status} without a discovery document`);
+      throw new Error(`${document} answered ${response.status} without a discovery document`);
     // Not oidc.discovery(): it accepts every tenant of Entra ID's `common` issuer.
     if (found["issuer"] !== issuer)
       throw new Error(
@@ -70,11 +72,11 @@ export class ProviderClient {
       code_challenge: await oidc.calculatePKCECodeChallenge(verifier),
       code_challenge_method: "S256",
     });
-    return openable(url.href);
+    return checkedLoginUrl(url.href);
   }
 
   /** `query`: of the URL at which the browser ended. */
-  async redeem(checks: CodeChecks, query: string): Promise<Vouched> {
+  async redeem(checks: CodeChecks, query: string): Promise<VerifiedLogin> {
     const url = new URL(checks.redirectUri);
     url.search = query;
     const tokens = await oidc.authorizationCodeGrant(this.#config, url, {
@@ -82,7 +84,7 @@ export class ProviderClient {
       expectedState: checks.state,
       expectedNonce: checks.nonce,
     });
-    return this.#vouchedBy(tokens);
+    return this.#verifiedLoginOf(tokens);
   }
 
   /** Undefined: the provider has no device flow. */
@@ -92,17 +94,17 @@ export class ProviderClient {
     return {
       deviceCode: started.device_code,
       userCode: started.user_code,
-      url: openable(started.verification_uri_complete ?? started.verification_uri),
+      url: checkedLoginUrl(started.verification_uri_complete ?? started.verification_uri),
       intervalSeconds: started.interval ?? 5,
     };
   }
 
   /** Asks once. */
-  async pollDevice(deviceCode: string): Promise<Vouched | "pending" | "slow_down"> {
+  async pollDevice(deviceCode: string): Promise<VerifiedLogin | "pending" | "slow_down"> {
     try {
-      const asked = { device_code: deviceCode };
-      return await this.#vouchedBy(
-        await oidc.genericGrantRequest(this.#config, DEVICE_GRANT, asked),
+      const parameters = { device_code: deviceCode };
+      return await this.#verifiedLoginOf(
+        await oidc.genericGrantRequest(this.#config, DEVICE_GRANT, parameters),
       );
     } catch (cause) {
       const code = cause instanceof oidc.ResponseBodyError ? cause.error : undefined;
@@ -117,7 +119,7 @@ export class ProviderClient {
   }
 
   /** Some providers keep groups and address out of the ID token. If their UserInfo endpoint fails, the person has fewer subjects. */
-  async #vouchedBy(tokens: Tokens): Promise<Vouched> {
+  async #verifiedLoginOf(tokens: Tokens): Promise<VerifiedLogin> {
     const claims = tokens.claims();
     if (claims === undefined) throw new Error("the provider sent no ID token");
     const { groupsClaim } = this.#settings;
@@ -130,7 +132,7 @@ export class ProviderClient {
     // An address and its verification must come from the same answer.
     const { email, email_verified } = info?.email_verified === undefined ? claims : info;
     return {
-      person: personOf({ ...info, ...claims, email, email_verified }, groupsClaim),
+      user: userFromClaims({ ...info, ...claims, email, email_verified }, groupsClaim),
       hasGroupsElsewhere: claimAt(claims, "_claim_names.groups") !== undefined,
     };
   }
@@ -144,7 +146,7 @@ function authOf(metadata: oidc.ServerMetadata, secret: string | undefined): oidc
 }
 
 /** The page navigates to this URL. */
-function openable(text: string): string {
+function checkedLoginUrl(text: string): string {
   const url = new URL(text);
   if (!isSafeUrl(url)) throw new Error("the provider's login page is not https");
   return url.href;

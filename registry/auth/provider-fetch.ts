@@ -1,9 +1,9 @@
 // HTTP to the OpenID provider: HTTPS only (but for loopback), with the provider's own CAs, and bounded in size.
 import type { IncomingMessage } from "node:http";
 import { request } from "node:https";
-import { systemAuthorities } from "../../agent/pki/fetch-keys.ts";
+import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
 
-const ANSWER_BYTES_MAX = 1_048_576;
+const RESPONSE_BYTES_MAX = 1_048_576;
 
 /** Plain HTTP is safe on the server's own machine only. */
 export const isSafeUrl = ({ protocol, hostname }: URL): boolean =>
@@ -11,7 +11,7 @@ export const isSafeUrl = ({ protocol, hostname }: URL): boolean =>
   (protocol === "http:" && /^(?:127(?:\.\d+){3}|\[::1\]|localhost)$/.test(hostname));
 
 /** The part of fetch()'s options that openid-client uses. */
-interface Asked {
+interface FetchOptions {
   readonly method?: string;
   readonly headers?: Record<string, string>;
   readonly body?: unknown;
@@ -21,15 +21,15 @@ interface Asked {
 /** `caPem`: undefined for the CAs that this machine trusts. The result follows no redirect, and rejects with an Error that names the URL. */
 export const providerFetch =
   (issuer: string, caPem: string | undefined) =>
-  async (url: string, asked: Asked): Promise<Response> => {
+  async (url: string, options: FetchOptions): Promise<Response> => {
     const target = new URL(url);
     // A remote provider must not send the server to plain HTTP services of its own machine.
     if (!isSafeUrl(target) || (target.protocol === "http:" && issuer.startsWith("https:")))
       throw new Error(`${target.origin} is not https`);
     try {
       return caPem === undefined || target.protocol === "http:"
-        ? await fetchPublic(target, asked)
-        : await fetchPrivate(target, asked, caPem);
+        ? await fetchPublic(target, options)
+        : await fetchPrivate(target, options, caPem);
     } catch (cause) {
       const reason = cause instanceof Error ? cause.message : cause;
       throw new Error(`${target.origin}${target.pathname}: ${reason}`);
@@ -37,26 +37,26 @@ export const providerFetch =
   };
 
 /** By fetch(), which follows HTTPS_PROXY and NO_PROXY. Deno ignores `tls`, and has its own list of CAs. */
-async function fetchPublic(target: URL, asked: Asked): Promise<Response> {
-  const ca = await systemAuthorities();
-  const init = { ...asked, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
+async function fetchPublic(target: URL, options: FetchOptions): Promise<Response> {
+  const ca = await readSystemCas();
+  const init = { ...options, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
   const { body, status, headers } = await fetch(target, init as RequestInit);
   return new Response(body && (await bytesOf(body)), { status, headers });
 }
 
 /** By node:https, which takes a CA under every runtime. */
-async function fetchPrivate(target: URL, asked: Asked, ca: string): Promise<Response> {
-  const { body, method, headers: sent, signal } = asked;
-  const answer = await new Promise<IncomingMessage>((resolve, reject) =>
+async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Promise<Response> {
+  const { body, method, headers: sent, signal } = options;
+  const response = await new Promise<IncomingMessage>((resolve, reject) =>
     request(target, { method, headers: sent, signal, ca, agent: false }, resolve)
       .on("error", reject)
       .end(body === undefined || body === null ? undefined : String(body)),
   );
-  const headers = Object.entries(answer.headers).map(([name, value]): [string, string] => [
+  const headers = Object.entries(response.headers).map(([name, value]): [string, string] => [
     name,
     String(value),
   ]);
-  return new Response(await bytesOf(answer), { status: answer.statusCode ?? 502, headers });
+  return new Response(await bytesOf(response), { status: response.statusCode ?? 502, headers });
 }
 
 async function bytesOf(body: AsyncIterable<Uint8Array>): Promise<Buffer<ArrayBuffer>> {
@@ -64,7 +64,8 @@ async function bytesOf(body: AsyncIterable<Uint8Array>): Promise<Buffer<ArrayBuf
   let length = 0;
   for await (const part of body) {
     length += part.length;
-    if (length > ANSWER_BYTES_MAX) throw new Error(`answer of more than ${ANSWER_BYTES_MAX} bytes`);
+    if (length > RESPONSE_BYTES_MAX)
+      throw new Error(`answer of more than ${RESPONSE_BYTES_MAX} bytes`);
     parts.push(part);
   }
   return Buffer.concat(parts);

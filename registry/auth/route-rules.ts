@@ -7,12 +7,12 @@ import {
   GATEWAY_API_GROUP,
   type ParentRefSpec,
 } from "../../agent/api/schema/route-refs.ts";
-import { nameAt } from "../../agent/policy/compile/routes/routes.ts";
-import { wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import { qualifiedGateway } from "../../agent/policy/compile/routes/routes.ts";
+import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";
 
 /** A field that needs an admin. `reason` continues a sentence that begins with the path. */
-export type Excess = readonly [path: string, reason: string];
+export type Violation = readonly [path: string, reason: string];
 type VirtualService = SpecOfKind["VirtualService"];
 
 const MESH = "mesh";
@@ -22,32 +22,33 @@ export const notOwn = (host: string, { name }: NamespaceView): string =>
 
 export const KEEP_PRIVATE = 'add `exportTo: ["."]` to change the calls of your own workloads only';
 
-export function* virtualServiceExcesses(
+export function* virtualServiceViolations(
   spec: VirtualService,
   own: NamespaceView,
-): Iterable<Excess> {
+): Iterable<Violation> {
   const { hosts = [], gateways = [] } = spec;
-  const bound = gateways.length === 0 ? [MESH] : gateways.map((one) => nameAt(one, own.name));
+  const bound =
+    gateways.length === 0 ? [MESH] : gateways.map((one) => qualifiedGateway(one, own.name));
   const isPrivate = own.isPrivate(spec.exportTo);
   if (bound.includes(MESH) && !isPrivate)
     for (const [i, host] of hosts.entries())
       if (!own.owns(host)) yield [`spec.hosts[${i}]`, `${notOwn(host, own)}: ${KEEP_PRIVATE}`];
   for (const gateway of bound.filter((one) => one !== MESH))
-    yield* gatewayExcesses(spec, gateway, own);
+    yield* gatewayViolations(spec, gateway, own);
   // A VirtualService without hosts runs wherever another one delegates to it.
   const isForOwnCallers = isPrivate && hosts.length > 0 && bound.every((one) => one === MESH);
-  yield* destinationExcesses(spec, own, isForOwnCallers);
-  yield* serverNameExcesses(spec, own);
+  yield* destinationViolations(spec, own, isForOwnCallers);
+  yield* serverNameViolations(spec, own);
   for (const [i, { delegate }] of (spec.http ?? []).entries())
     if (delegate !== undefined)
       yield [`spec.http[${i}].delegate`, "includes routes that can change without this resource"];
 }
 
-function* destinationExcesses(
+function* destinationViolations(
   spec: VirtualService,
   own: NamespaceView,
   isForOwnCallers: boolean,
-): Iterable<Excess> {
+): Iterable<Violation> {
   for (const [path, host] of destinationsOf(spec)) {
     if (isForOwnCallers && !own.sees(host))
       yield [path, `is ${host}, which is no service that namespace ${own.name} sees`];
@@ -57,13 +58,13 @@ function* destinationExcesses(
 }
 
 const covers = (pattern: string, host: string): boolean =>
-  pattern === host || wildcardHolds(pattern, host);
+  pattern === host || wildcardMatches(pattern, host);
 
 /** An agent rejects its whole configuration for such a name. The server's trial compile misses that on hosts and ports that it does not see. */
-function* serverNameExcesses(
+function* serverNameViolations(
   { hosts = [], tls = [] }: VirtualService,
   own: NamespaceView,
-): Iterable<Excess> {
+): Iterable<Violation> {
   const patterns = hosts.map((host) => own.resolve(host));
   for (const [i, { match }] of tls.entries())
     for (const [j, { sniHosts }] of match.entries())
@@ -76,7 +77,7 @@ function* serverNameExcesses(
 }
 
 /** True if routes for `name` would take traffic of `other`, which the wildcard `share` does not give away. */
-function takesFrom(other: ServerHost, name: string, share: ServerHost): boolean {
+function capturesTrafficOf(other: ServerHost, name: string, share: ServerHost): boolean {
   const isOpen = other.namespace === undefined;
   const isNarrower = other.host !== share.host && covers(share.host, other.host);
   // A server host `*` says nothing about names, so it counts only at its own port.
@@ -86,11 +87,11 @@ function takesFrom(other: ServerHost, name: string, share: ServerHost): boolean 
   return isNarrower && covers(other.host, name);
 }
 
-function* gatewayExcesses(
+function* gatewayViolations(
   { hosts = [], http = [], tls = [], tcp = [] }: VirtualService,
   gateway: string,
   own: NamespaceView,
-): Iterable<Excess> {
+): Iterable<Violation> {
   const all = own.hostsAt(gateway);
   const shares = all.filter(({ namespace }) => namespace === own.name);
   const tcpPorts = tcp.flatMap(({ match = [] }) => match.map(({ port }) => port));
@@ -101,7 +102,7 @@ function* gatewayExcesses(
     const name = written.toLowerCase().replace(/\.$/, "");
     const rivals = shares
       .filter(({ host }) => covers(host, name))
-      .map((share) => others.find((other) => takesFrom(other, name, share)));
+      .map((share) => others.find((other) => capturesTrafficOf(other, name, share)));
     if (rivals.includes(undefined)) continue;
     const [rival] = rivals;
     yield [
@@ -153,7 +154,10 @@ interface AttachedRoute {
     | undefined;
 }
 
-export function* attachedRouteExcesses(spec: AttachedRoute, own: NamespaceView): Iterable<Excess> {
+export function* attachedRouteViolations(
+  spec: AttachedRoute,
+  own: NamespaceView,
+): Iterable<Violation> {
   for (const [i, ref] of (spec.parentRefs ?? []).entries()) {
     const reason = parentProblem(ref, own);
     if (reason !== undefined) yield [`spec.parentRefs[${i}]`, reason];

@@ -7,14 +7,14 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { Vault } from "../ca/vault.ts";
 import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
-import { boundRoles, type Person } from "./person.ts";
+import { boundRoles, type OidcUser } from "./oidc-user.ts";
 
 const PREFIX = "login/";
 const PROVIDER = `${PREFIX}provider`;
 const SESSION = `${PREFIX}session/`;
-export const PEOPLE_SESSIONS_MAX = 2_000;
+export const USER_SESSIONS_MAX = 2_000;
 /** One more login ends the person's oldest session. */
-export const SESSIONS_PER_PERSON_MAX = 10;
+export const SESSIONS_PER_USER_MAX = 10;
 
 export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(PREFIX);
 export const NO_CHANGE = { putOperators: [], removeOperators: [], removeTokens: [] };
@@ -23,7 +23,7 @@ export interface Provider extends ProviderRequest {
   readonly bindings: readonly Binding[];
 }
 
-export interface Session extends Person {
+export interface Session extends OidcUser {
   /** The page's sessions only read, and the operator API refuses them. */
   readonly isPage: boolean;
   readonly createdAtMs: number;
@@ -32,16 +32,16 @@ export interface Session extends Person {
 export type LiveSession = Session & { readonly roles: readonly Role[] };
 export type SessionRefusal = "unknown" | "session_over" | "unbound";
 
-export interface LoginBookDeps extends Pick<Store, "changeAccess"> {
+export interface SessionStoreDeps extends Pick<Store, "changeAccess"> {
   readonly store: Pick<Store, "secret">;
   readonly vault: Vault;
   readonly clock: Clock;
 }
 
-export class LoginBook {
-  readonly #deps: LoginBookDeps;
+export class SessionStore {
+  readonly #deps: SessionStoreDeps;
 
-  constructor(deps: LoginBookDeps) {
+  constructor(deps: SessionStoreDeps) {
     this.#deps = deps;
   }
 
@@ -79,32 +79,33 @@ export class LoginBook {
   }
 
   /** Stores a session and its audit record. `vouching`: the provider that named the person; `from`: the client's address. */
-  async begin(
-    person: Person,
-    vouching: Provider,
+  async create(
+    user: OidcUser,
+    authenticatedBy: Provider,
     { isPage, from }: { readonly isPage: boolean; readonly from: string },
   ): Promise<Result<LiveSession & { token: string }, "changed" | "unbound" | "too_many">> {
     const token = makeSecret();
     const atMs = this.#deps.clock.wallMs();
-    const expiresAtMs = atMs + vouching.sessionSeconds * 1000;
-    const session: Session = { ...person, isPage, createdAtMs: atMs, expiresAtMs };
+    const expiresAtMs = atMs + authenticatedBy.sessionSeconds * 1000;
+    const session: Session = { ...user, isPage, createdAtMs: atMs, expiresAtMs };
     let roles: readonly Role[] = [];
     const stored = await this.#deps.changeAccess<"changed" | "unbound" | "too_many">((access) => {
       const provider = this.providerIn(access.secrets);
-      if (provider === undefined || !namesAlike(provider, vouching)) return err("changed");
-      roles = boundRoles(person, provider.bindings);
+      if (provider === undefined || !haveSameSubjects(provider, authenticatedBy))
+        return err("changed");
+      roles = boundRoles(user, provider.bindings);
       if (roles.length === 0) return err("unbound");
       const all = this.sessionsIn(access.secrets);
-      const own = all.filter((one) => one.subjects[0] === person.subjects[0]);
-      const surplus = own.slice(0, 1 - SESSIONS_PER_PERSON_MAX);
+      const own = all.filter((one) => one.subjects[0] === user.subjects[0]);
+      const surplus = own.slice(0, 1 - SESSIONS_PER_USER_MAX);
       const ended = all.filter((one) => one.expiresAtMs <= atMs || surplus.includes(one));
-      if (all.length - ended.length >= PEOPLE_SESSIONS_MAX) return err("too_many");
-      const what = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${person.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
+      if (all.length - ended.length >= USER_SESSIONS_MAX) return err("too_many");
+      const what = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
         ...NO_CHANGE,
         putSecrets: [this.#seal(keyOf(token), session)],
         removeSecrets: ended.map(({ key }) => key),
-        ...{ who: person.name, what: [what], atMs },
+        ...{ who: user.name, what: [what], atMs },
       });
     });
     return stored.ok ? ok({ ...session, roles, token }) : stored;
@@ -135,5 +136,5 @@ export class LoginBook {
 const keyOf = (token: string): string => SESSION + hashOfSecret(token);
 
 /** True if subjects mean the same under both settings. Entra ID gives each client another `sub`. */
-export const namesAlike = (a: ProviderRequest, b: ProviderRequest): boolean =>
+export const haveSameSubjects = (a: ProviderRequest, b: ProviderRequest): boolean =>
   a.issuer === b.issuer && a.clientId === b.clientId && a.groupsClaim === b.groupsClaim;

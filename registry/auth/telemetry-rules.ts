@@ -1,16 +1,16 @@
 // The fields of a Telemetry that reach beyond its namespace. All workloads of a host share one scrape and one export for each collector.
 import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
-import type { Excess } from "./route-rules.ts";
+import type { Violation } from "./route-rules.ts";
 
 /** The main thread applies each override to each series at each export. */
 const TAG_OVERRIDES_MAX = 64;
 /** Each added label lengthens every line of the workload in its host's scrape. */
 const ADDED_LABELS_MAX = 8;
 
-export function* telemetryExcesses({
+export function* telemetryViolations({
   tracing = [],
   metrics = [],
-}: TelemetrySpec): Iterable<Excess> {
+}: TelemetrySpec): Iterable<Violation> {
   for (const [i, { customTags = {} }] of tracing.entries())
     if (Object.values(customTags).some(({ environment }) => environment !== undefined))
       yield [`spec.tracing[${i}].customTags`, "read the environment of agents: write `literal`"];

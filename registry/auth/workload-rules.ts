@@ -5,9 +5,9 @@ import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK } from "../../agent/api/networks.ts";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { saysUdp } from "../../agent/api/schema/port-protocol.ts";
-import { PLACES_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
-import type { Excess } from "./route-rules.ts";
+import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
+import type { Violation } from "./route-rules.ts";
 
 /** A field that a later version adds needs an admin until it stands here. */
 const WRITABLE = ["services", "probe", "weight", "numTrustedProxies"];
@@ -18,16 +18,16 @@ const RESERVED = [
   ["labels", NETWORK, REACH],
   ["labels", "networking.istio.io/tunnel", REACH],
   ["labels", TASK_LABEL, PROCESSES],
-  ["annotations", PLACES_ANNOTATION, PROCESSES],
+  ["annotations", LOCATIONS_ANNOTATION, PROCESSES],
 ] as const;
 /** Each endpoint carries its Workload's labels and ports to every agent, and agents compile the routes once for each port. */
 const LABEL_CHARS_MAX = 1_024;
 const PORTS_MAX = 32;
 
-export function* workloadExcesses(
+export function* workloadViolations(
   before: ResourceDocument | undefined,
   after: ResourceDocument | undefined,
-): Iterable<Excess> {
+): Iterable<Violation> {
   if (before === undefined || after === undefined) {
     yield [
       "kind",
@@ -44,19 +44,19 @@ export function* workloadExcesses(
   for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
     if (!WRITABLE.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
       yield [`spec.${name}`, "decides where and as whom the workload runs"];
-  yield* metadataExcesses(before, after);
+  yield* metadataViolations(before, after);
   if (!isSame(namesOf(old), namesOf(now)))
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
     yield ["spec.services", "add or remove a port of the host (targetPort)"];
-  if (!isSame(old.probe, now.probe)) yield* probeExcesses(now);
+  if (!isSame(old.probe, now.probe)) yield* probeViolations(now);
   if (portCountOf(now) > Math.max(PORTS_MAX, portCountOf(old)))
     yield ["spec.services", `have more than ${PORTS_MAX} ports`];
   if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
     yield ["metadata.labels", `have more than ${LABEL_CHARS_MAX} characters`];
 }
 
-const metadataExcesses = (before: ResourceDocument, after: ResourceDocument): Excess[] =>
+const metadataViolations = (before: ResourceDocument, after: ResourceDocument): Violation[] =>
   RESERVED.filter(
     ([part, name]) => before.metadata[part]?.[name] !== after.metadata[part]?.[name],
   ).map(([part, name, reason]) => [`metadata.${part}["${name}"]`, reason]);
@@ -67,12 +67,12 @@ const portCountOf = ({ services = [] }: WorkloadSpec): number =>
 const labelCharsOf = ({ metadata }: ResourceDocument): number =>
   JSON.stringify(metadata.labels ?? {}).length;
 
-function* probeExcesses(spec: WorkloadSpec): Iterable<Excess> {
+function* probeViolations(spec: WorkloadSpec): Iterable<Violation> {
   if (spec.probe === undefined) return;
   const { httpGet, tcpSocket, grpc } = spec.probe;
-  const asked = httpGet ?? tcpSocket ?? grpc;
-  if (asked === undefined) yield ["spec.probe.exec", "runs a program on the hosts"];
-  else if ("host" in asked || !appPortsOf(spec).includes(`${asked.port}`))
+  const target = httpGet ?? tcpSocket ?? grpc;
+  if (target === undefined) yield ["spec.probe.exec", "runs a program on the hosts"];
+  else if ("host" in target || !appPortsOf(spec).includes(`${target.port}`))
     yield ["spec.probe", "must ask a port of the workload's own services, and name no host"];
 }
 
@@ -84,6 +84,6 @@ const namesOf = ({ services = [] }: WorkloadSpec): string[] =>
 function appPortsOf({ services = [] }: WorkloadSpec): string[] {
   const ports = services
     .flatMap((service) => service.ports)
-    .map((one) => `${one.targetPort ?? one.port}${saysUdp(one) ? "/udp" : ""}`);
+    .map((one) => `${one.targetPort ?? one.port}${isUdpPort(one) ? "/udp" : ""}`);
   return [...new Set(ports)].sort();
 }

@@ -7,7 +7,7 @@ import { isMapping } from "../../agent/api/schema/document.ts";
 import { WRITABLE_KINDS } from "./writer-rules.ts";
 
 /** Can the new field reach a host, a secret, a URL or another namespace? Then refuse it in writer-rules.ts. Add its name here in any case. */
-const JUDGED = `
+const REVIEWED = `
 abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
 attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
@@ -54,5 +54,5 @@ test("each field name that a writer can write was judged", () => {
   const names = [...WRITABLE_KINDS.map((kind) => SPEC_SCHEMAS[kind]), services, probe].flatMap(
     (schema) => [...namesIn(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" }))],
   );
-  expect([...new Set(names)].sort()).toEqual(JUDGED.trim().split(/\s+/));
+  expect([...new Set(names)].sort()).toEqual(REVIEWED.trim().split(/\s+/));
 });

@@ -4,14 +4,14 @@ import { readResources } from "../../agent/api/read-yaml.ts";
 import { KIND_NAMES, type Kind, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { laterCheck } from "./later-changes.ts";
+import { escalationCheck } from "./escalation-check.ts";
 import { NAMESPACE_RESOURCES_MAX, writerCheck } from "./writer-rules.ts";
 
 /** Throws unless the server would accept the document from an admin. */
-function resource(kind: Kind, spec: string, place = "shop/x", labels = "{}"): ResourceDocument {
-  const [namespace, name] = place.split("/");
+function resource(kind: Kind, spec: string, ref = "shop/x", labels = "{}"): ResourceDocument {
+  const [namespace, name] = ref.split("/");
   const type = typeOf(kind);
   const text = `{apiVersion: ${type.apiVersion}, kind: ${type.kind}, metadata: {name: ${name}, namespace: ${namespace}, labels: ${labels}}, spec: ${spec}}`;
   const { resources, problems } = readResources(text, "test.yaml");
@@ -362,7 +362,7 @@ test("an admin's change cannot give a writer's stored route another namespace's 
   ) => {
     const before = mesh.find((one) => refOf(one) === refOf(subject));
     const edit = { before, after: isDeleted ? undefined : subject, subject };
-    const problems = laterCheck(new Set([written]))([edit], [...mesh, ...stored]);
+    const problems = escalationCheck(new Set([written]))([edit], [...mesh, ...stored]);
     return problems.map(({ document }) => document);
   };
   const server = `{port: {number: 81, name: http, protocol: HTTP}, hosts: ["shop/*.example.com", a.example.com]}`;
@@ -379,7 +379,7 @@ test("an admin's change cannot give a writer's stored route another namespace's 
 });
 
 /** What the agents' own compiler makes of the mesh for the bank's host, without the routes of the shop's services. */
-function bankSees(...more: readonly ResourceDocument[]): unknown {
+function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
   const resources = [...MESH, ...more];
   const hosts = ["shop/web", "bank/pay"].map((account, i) => ({
     ...{ name: `vm-${i + 1}`, addresses: [`10.0.0.${i + 1}`], serviceAccounts: [account] },
@@ -396,8 +396,8 @@ function bankSees(...more: readonly ResourceDocument[]): unknown {
     ...{ epoch: 1, version: 1, resources, ...catalog.value },
     mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
     host: { name: "vm-2", addresses: ["10.0.0.2"] },
-    slots: new SlotBook(16, 500).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(16, 500).draft(),
+    ports: new PortAllocator().draft(),
   }).snapshot;
   const isShops = (index: number): boolean => services[index]?.host.endsWith(".shop.mesh") === true;
   const reached = JSON.stringify(services.filter((_, i) => isShops(i))).matchAll(
@@ -412,9 +412,9 @@ function bankSees(...more: readonly ResourceDocument[]): unknown {
 }
 
 test("nothing that a writer may apply changes how another namespace's host calls or serves others", () => {
-  const before = bankSees();
+  const before = bankSnapshot();
   for (const [kind, spec] of CASES.filter(([, , path]) => path === undefined))
-    expect([spec, bankSees(resource(kind, spec))]).toEqual([spec, before]);
+    expect([spec, bankSnapshot(resource(kind, spec))]).toEqual([spec, before]);
   for (const spec of [vs("pay.bank", "web"), vs("web", "pay.bank.mesh")])
-    expect(bankSees(resource("VirtualService", spec))).not.toEqual(before);
+    expect(bankSnapshot(resource("VirtualService", spec))).not.toEqual(before);
 });

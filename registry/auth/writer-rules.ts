@@ -1,7 +1,13 @@
 // The resources that a writer of a namespace may create, change and delete. A kind without a rule here needs an admin.
 // Pure: Mesh calls the check with the state that it is about to change. docs/operations/operators.md has the table.
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
-import { isAdmin, isRole, type Role, writerOf, writtenBy } from "../../agent/api/operator/roles.ts";
+import {
+  isAdmin,
+  isRole,
+  type Role,
+  writableNamespaces,
+  writerOf,
+} from "../../agent/api/operator/roles.ts";
 import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
@@ -9,16 +15,16 @@ import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authenti
 import type { Edit, EditCheck } from "../model/edits.ts";
 import { NamespaceView } from "./namespace-view.ts";
 import {
-  attachedRouteExcesses,
-  type Excess,
+  attachedRouteViolations,
   KEEP_PRIVATE,
   notOwn,
   routeCountOf,
-  virtualServiceExcesses,
+  type Violation,
+  virtualServiceViolations,
   WILDCARD_HOSTS,
 } from "./route-rules.ts";
-import { telemetryExcesses } from "./telemetry-rules.ts";
-import { workloadExcesses } from "./workload-rules.ts";
+import { telemetryViolations } from "./telemetry-rules.ts";
+import { workloadViolations } from "./workload-rules.ts";
 
 /** Every agent compiles every route, so a writer cannot grow a namespace beyond these. Workloads do not count as resources. */
 export const NAMESPACE_RESOURCES_MAX = 500;
@@ -26,9 +32,9 @@ export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
 export const PROBLEMS_MAX = 100;
 
-type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Excess>;
+type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Violation>;
 /** Agents apply these kinds to workloads and services of the resource's namespace only. */
-const anything = (): Excess[] => [];
+const anything = (): Violation[] => [];
 
 const RULES: { readonly [K in Kind]?: Rule<K> } = {
   AuthorizationPolicy: anything,
@@ -36,15 +42,15 @@ const RULES: { readonly [K in Kind]?: Rule<K> } = {
   RateLimit: anything,
   ConcurrencyLimit: anything,
   ReferenceGrant: anything,
-  Telemetry: telemetryExcesses,
-  VirtualService: virtualServiceExcesses,
-  HTTPRoute: attachedRouteExcesses,
-  GRPCRoute: attachedRouteExcesses,
-  TCPRoute: attachedRouteExcesses,
-  TLSRoute: attachedRouteExcesses,
-  UDPRoute: attachedRouteExcesses,
-  DestinationRule: destinationRuleExcesses,
-  Sidecar: sidecarExcesses,
+  Telemetry: telemetryViolations,
+  VirtualService: virtualServiceViolations,
+  HTTPRoute: attachedRouteViolations,
+  GRPCRoute: attachedRouteViolations,
+  TCPRoute: attachedRouteViolations,
+  TLSRoute: attachedRouteViolations,
+  UDPRoute: attachedRouteViolations,
+  DestinationRule: destinationRuleViolations,
+  Sidecar: sidecarViolations,
   RequestAuthentication: (spec, own) =>
     keyUrlsOf(spec)
       .filter((url) => !own.fetchesKeysFrom(url))
@@ -68,16 +74,16 @@ export const WRITABLE_KINDS: readonly Kind[] = Object.keys(RULES).filter(isKind)
 /** The check for an operator with these roles. Its problems name the fields that need another role. Undefined: an admin needs none. */
 export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
   if (isAdmin(roles)) return undefined;
-  const written = writtenBy(roles);
+  const written = writableNamespaces(roles);
   return (edits, documents) =>
     [...Map.groupBy(edits, (edit) => edit.subject.metadata.namespace)]
       .flatMap(([namespace, some]) => {
-        if (!written.includes(namespace)) return some.map(outside);
+        if (!written.includes(namespace)) return some.map(foreignNamespaceProblem);
         const full = quotaProblems(namespace, some, documents);
         if (full.length > 0) return full;
         const own = NamespaceView.forWriting(namespace, documents);
         return some.flatMap((edit) =>
-          [...excessesOf(edit, own)].map(([path, reason]) =>
+          [...violationsOf(edit, own)].map(([path, reason]) =>
             problem(edit, path, `${reason}; only an admin may write this`),
           ),
         );
@@ -85,7 +91,7 @@ export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
       .slice(0, PROBLEMS_MAX);
 }
 
-function outside(edit: Edit): Problem {
+function foreignNamespaceProblem(edit: Edit): Problem {
   const { namespace } = edit.subject.metadata;
   const role = writerOf(namespace);
   const needed = isRole(role) ? `${role} or admin` : "admin";
@@ -100,20 +106,20 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
 });
 
 /** The stored form counts too: a writer cannot replace or delete a resource that only an admin could write. */
-function* excessesOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Excess> {
+function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
   const kind = kindOf(subject);
-  if (kind === "Workload") return yield* workloadExcesses(before, after);
+  if (kind === "Workload") return yield* workloadViolations(before, after);
   if (!isKind(kind) || RULES[kind] === undefined)
     return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
-  const fresh = after === undefined ? [] : specExcesses(after, own);
+  const fresh = after === undefined ? [] : specViolations(after, own);
   yield* fresh;
   if (fresh.length === 0 && before !== undefined)
-    for (const [path, reason] of specExcesses(before, own))
+    for (const [path, reason] of specViolations(before, own))
       yield [path, `of the stored resource ${reason}`];
 }
 
 /** The fields of a resource that need an admin. Empty for a kind that writers cannot create. */
-export function specExcesses(document: ResourceDocument, own: NamespaceView): Excess[] {
+export function specViolations(document: ResourceDocument, own: NamespaceView): Violation[] {
   const kind = kindOf(document);
   // checkResource() has held each spec to the schema of its kind.
   const rule = (isKind(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
@@ -148,37 +154,37 @@ function quotaProblems(
 
 const HOST_FILES = ["caCertificates", "caCrl", "clientCertificate", "privateKey"] as const;
 
-function* destinationRuleExcesses(
+function* destinationRuleViolations(
   spec: SpecOfKind["DestinationRule"],
   own: NamespaceView,
-): Iterable<Excess> {
+): Iterable<Violation> {
   const isOwn = own.owns(spec.host);
   if (!isOwn && !own.isPrivate(spec.exportTo) && spec.workloadSelector === undefined)
     yield ["spec.host", `${notOwn(spec.host, own)}: ${KEEP_PRIVATE}`];
-  yield* trafficPolicyExcesses(spec.trafficPolicy, "spec.trafficPolicy", isOwn);
+  yield* trafficPolicyViolations(spec.trafficPolicy, "spec.trafficPolicy", isOwn);
   for (const [i, { trafficPolicy }] of (spec.subsets ?? []).entries())
-    yield* trafficPolicyExcesses(trafficPolicy, `spec.subsets[${i}].trafficPolicy`, isOwn);
+    yield* trafficPolicyViolations(trafficPolicy, `spec.subsets[${i}].trafficPolicy`, isOwn);
 }
 
-function* trafficPolicyExcesses(
+function* trafficPolicyViolations(
   policy: TrafficPolicySpec | undefined,
   path: string,
   isOwn: boolean,
-): Iterable<Excess> {
+): Iterable<Violation> {
   if (policy === undefined) return;
   for (const name of ["tunnel", "proxyProtocol"] as const)
     if (policy[name] !== undefined && !isOwn)
       yield [`${path}.${name}`, "changes how agents connect to a service of another namespace"];
-  yield* tlsExcesses(policy.tls, `${path}.tls`, isOwn);
+  yield* tlsViolations(policy.tls, `${path}.tls`, isOwn);
   for (const [i, { tls }] of (policy.portLevelSettings ?? []).entries())
-    yield* tlsExcesses(tls, `${path}.portLevelSettings[${i}].tls`, isOwn);
+    yield* tlsViolations(tls, `${path}.portLevelSettings[${i}].tls`, isOwn);
 }
 
-function* tlsExcesses(
+function* tlsViolations(
   tls: TrafficPolicySpec["tls"],
   path: string,
   isOwn: boolean,
-): Iterable<Excess> {
+): Iterable<Violation> {
   if (tls === undefined) return;
   if (tls.credentialName !== undefined)
     yield [`${path}.credentialName`, "names a secret, and secrets belong to the whole mesh"];
@@ -190,7 +196,10 @@ function* tlsExcesses(
     yield [`${path}.mode`, "turns off mTLS to a service of another namespace"];
 }
 
-function* sidecarExcesses({ ingress = [], egress = [] }: SpecOfKind["Sidecar"]): Iterable<Excess> {
+function* sidecarViolations({
+  ingress = [],
+  egress = [],
+}: SpecOfKind["Sidecar"]): Iterable<Violation> {
   if (ingress.length > 0) yield ["spec.ingress", "takes ports, sockets and files of hosts"];
   for (const [i, { bind, captureMode }] of egress.entries())
     if (bind !== undefined || captureMode === "NONE")

@@ -3,12 +3,12 @@ import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";
 import * as x509 from "@peculiar/x509";
-import { testAuthority, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
 import { checkCredential } from "./check-credential.ts";
 
 const NOW = Date.now();
 const DAY = 86_400_000;
-const root = await testAuthority("Root 7");
+const root = await testCa("Root 7");
 const leaf = await testLeaf(root, ["shop.example.com", "198.51.100.7"], 90 * DAY);
 const other = await testLeaf(root, ["shop.example.com"], 90 * DAY);
 const certificate = leaf.certificates.join("\n");

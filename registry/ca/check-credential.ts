@@ -4,7 +4,7 @@ import { createSecureContext } from "node:tls";
 import {
   type CertificateView,
   type CredentialRequest,
-  ENDS_SOON_MS,
+  EXPIRES_SOON_MS,
 } from "../../agent/api/session/credentials.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
@@ -38,22 +38,22 @@ export function checkCredential(
   const pair =
     certificate !== undefined && key !== undefined ? checkPair(certificate, key, nowMs) : undefined;
   if (pair?.ok === false) return pair;
-  const above = authorities === undefined ? undefined : readChain(authorities);
-  if (above?.ok === false) return err(`the authorities of clients: ${above.error}`);
-  const stranger = above?.value.find((one) => !one.ca && !isSelfSigned(one));
-  if (stranger !== undefined)
+  const clientCas = authorities === undefined ? undefined : readChain(authorities);
+  if (clientCas?.ok === false) return err(`the authorities of clients: ${clientCas.error}`);
+  const nonCa = clientCas?.value.find((one) => !one.ca && !isSelfSigned(one));
+  if (nonCa !== undefined)
     return err(
-      `the authorities of clients: ${nameIn(stranger.subject)} is no authority: give the certificate that signed those of the clients`,
+      `the authorities of clients: ${nameIn(nonCa.subject)} is no authority: give the certificate that signed those of the clients`,
     );
-  const over = above?.value.filter((one) => Date.parse(one.validTo) <= nowMs) ?? [];
-  const endings = over.map(
+  const expired = clientCas?.value.filter((one) => Date.parse(one.validTo) <= nowMs) ?? [];
+  const expiryWarnings = expired.map(
     (one) =>
       `authority ${nameIn(one.subject)} ended on ${dateOf(Date.parse(one.validTo))}: its clients are refused`,
   );
   return ok({
     ...pair?.value,
-    warnings: [...(pair?.value.warnings ?? []), ...endings],
-    ...(above === undefined ? {} : { authorities: above.value.map(String).join("") }),
+    warnings: [...(pair?.value.warnings ?? []), ...expiryWarnings],
+    ...(clientCas === undefined ? {} : { authorities: clientCas.value.map(String).join("") }),
   });
 }
 
@@ -66,8 +66,8 @@ function checkPair(
   if (!chain.ok) return err(`the certificate: ${chain.error}`);
   const key = readKey(keyPem);
   if (!key.ok) return key;
-  const [leaf, ...above] = chain.value;
-  const flaw = leaf && flawOf(leaf, above, key.value, nowMs);
+  const [leaf, ...intermediates] = chain.value;
+  const flaw = leaf && flawOf(leaf, intermediates, key.value, nowMs);
   if (leaf === undefined || flaw !== undefined) return err(flaw ?? "there is no certificate");
   const view = viewOf(leaf);
   const pair =
@@ -80,18 +80,18 @@ function checkPair(
   return ok({
     pair,
     certificate: view,
-    warnings: warningsOf(leaf, above, view, nowMs),
+    warnings: warningsOf(leaf, intermediates, view, nowMs),
   });
 }
 
 function flawOf(
   leaf: X509Certificate,
-  above: readonly X509Certificate[],
+  intermediates: readonly X509Certificate[],
   key: KeyObject,
   nowMs: number,
 ): string | undefined {
   if (!leaf.checkPrivateKey(key))
-    return above.some((one) => one.checkPrivateKey(key))
+    return intermediates.some((one) => one.checkPrivateKey(key))
       ? "the certificate of the key must come first, then those above it"
       : "the key is another certificate's: give the one that the certificate was requested with";
   const { modulusLength: bits = RSA_BITS_MIN } = key.asymmetricKeyDetails ?? {};
@@ -101,8 +101,8 @@ function flawOf(
     return "the certificate is not for servers: get one whose extended key usage has serverAuth";
   const until = Date.parse(leaf.validTo);
   if (until <= nowMs) return `the certificate ended on ${dateOf(until)}: give its successor`;
-  const chain = [leaf, ...above];
-  const gap = above.findIndex((one, i) => !chain[i]?.verify(one.publicKey));
+  const chain = [leaf, ...intermediates];
+  const gap = intermediates.findIndex((one, i) => !chain[i]?.verify(one.publicKey));
   return gap < 0
     ? undefined
     : `certificate ${gap + 1} of the chain was not signed by the one after it: give the chain as the authority made it (fullchain.pem)`;
@@ -110,7 +110,7 @@ function flawOf(
 
 function warningsOf(
   leaf: X509Certificate,
-  above: readonly X509Certificate[],
+  intermediates: readonly X509Certificate[],
   { names, issuer, notBeforeMs, notAfterMs }: CertificateView,
   nowMs: number,
 ): string[] {
@@ -121,13 +121,13 @@ function warningsOf(
     ...(notBeforeMs <= nowMs
       ? []
       : [`the certificate is valid only from ${dateOf(notBeforeMs)} on`]),
-    ...(notAfterMs - nowMs > ENDS_SOON_MS
+    ...(notAfterMs - nowMs > EXPIRES_SOON_MS
       ? []
       : [`the certificate ends on ${dateOf(notAfterMs)}: renew it soon`]),
     ...(leaf.publicKey.asymmetricKeyType === "ed25519"
       ? [`browsers refuse keys of Ed25519: ${KINDS}`]
       : []),
-    ...(above.length > 0 || isSelfSigned(leaf)
+    ...(intermediates.length > 0 || isSelfSigned(leaf)
       ? []
       : [
           `the chain is only the certificate itself: clients that do not know ${issuer} refuse it. Authorities give the whole as fullchain.pem`,

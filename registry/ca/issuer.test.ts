@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
 import { BACKDATE_MS, createCsr } from "../../agent/pki/x509.ts";
-import { AuthorityFiles } from "./authority-files.ts";
+import { CaFiles } from "./ca-files.ts";
 import { INTERMEDIATE_LIFETIME_MS, Issuer, LEAF_LIFETIME_MS } from "./issuer.ts";
 
 const TD = "mesh.test";
@@ -13,7 +13,7 @@ const GRANT = { name: "vm-1", serviceAccounts: ["default/reviews"] };
 let stateDir: string;
 let nowMs: number;
 const open = (trustDomain = TD) =>
-  Issuer.open(trustDomain, { files: new AuthorityFiles(stateDir), nowMs: () => nowMs });
+  Issuer.open(trustDomain, { files: new CaFiles(stateDir), nowMs: () => nowMs });
 const issue = async (issuer: Issuer, identity: string) =>
   issuer.issue((await createCsr(identity)).csrPem, GRANT);
 
@@ -30,8 +30,8 @@ test("a host gets its own identity and those of its grant, and no other", async 
     const issued = await issue(issuer, identity);
     if (!issued.ok) throw new Error(issued.error);
     const trust = { trustDomain: TD, roots: issuer.trustBundle };
-    const believed = await verifyChain(issued.value.certificates, trust, nowMs);
-    expect(believed).toEqual({ ok: true, value: identity });
+    const verified = await verifyChain(issued.value.certificates, trust, nowMs);
+    expect(verified).toEqual({ ok: true, value: identity });
   }
   for (const identity of [
     hostIdentity(TD, "vm-2"),
@@ -54,7 +54,7 @@ test("a certificate lives 24 hours and begins 5 minutes before it was issued", a
 test("certificates of a test mesh live as short as 10 seconds, counted from their issue, and no shorter", async () => {
   const openWith = (leafLifetimeMs: number) =>
     Issuer.open(TD, {
-      files: new AuthorityFiles(stateDir),
+      files: new CaFiles(stateDir),
       nowMs: () => nowMs,
       leafLifetimeMs,
     });

@@ -7,8 +7,8 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
 import { readCertificate } from "../../agent/pki/verify-chain.ts";
 import {
-  type Authority,
   BACKDATE_MS,
+  type CaKeyPair,
   type CsrRefusal,
   createCsr,
   createIntermediate,
@@ -16,7 +16,7 @@ import {
   issueCertificate,
   readCsr,
 } from "../../agent/pki/x509.ts";
-import type { AuthorityFiles } from "./authority-files.ts";
+import type { CaFiles } from "./ca-files.ts";
 import { serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
@@ -53,7 +53,7 @@ export interface ServerCredentials extends Issued {
 export type IssueRefusal = CsrRefusal | "identity_not_granted";
 
 export interface IssuerDeps {
-  readonly files: AuthorityFiles;
+  readonly files: CaFiles;
   readonly nowMs: () => number;
   /** Of all certificates but the authority's own. Default LEAF_LIFETIME_MS; shorter is for tests. */
   readonly leafLifetimeMs?: number;
@@ -64,16 +64,16 @@ export interface IssuerDeps {
 export class Issuer {
   readonly trustDomain: string;
   readonly leafLifetimeMs: number;
-  readonly #root: Authority;
-  readonly #files: AuthorityFiles;
+  readonly #root: CaKeyPair;
+  readonly #files: CaFiles;
   readonly #nowMs: () => number;
   readonly #onRequest: IssuerDeps["onRequest"];
-  #intermediate: Authority;
+  #intermediate: CaKeyPair;
 
   private constructor(
     trustDomain: string,
-    root: Authority,
-    intermediate: Authority,
+    root: CaKeyPair,
+    intermediate: CaKeyPair,
     deps: IssuerDeps,
   ) {
     this.trustDomain = trustDomain;
@@ -108,7 +108,7 @@ export class Issuer {
       files.write("root", root);
     }
     let intermediate = files.read("intermediate");
-    if (intermediate === undefined || isHalfSpent(intermediate, nowMs)) {
+    if (intermediate === undefined || isPastHalfLife(intermediate, nowMs)) {
       const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
       intermediate = await createIntermediate(root, { trustDomain, nowMs, lifetimeMs });
       files.write("intermediate", intermediate);
@@ -169,10 +169,10 @@ export class Issuer {
     if (!isGranted(csr.value.identity, grant, this.trustDomain)) return err("identity_not_granted");
     const { identity, publicKey } = csr.value;
     const isHost = identity === hostIdentity(this.trustDomain, grant.name);
-    const beginMs = isHost ? (grant.memberSinceMs ?? 0) - BACKDATE_MS : 0;
+    const notBeforeMinMs = isHost ? (grant.memberSinceMs ?? 0) - BACKDATE_MS : 0;
     const serial = isHost && grant.group ? serialFor(grant.group.membership) : undefined;
     const dns = isHost && isForMetrics ? [METRICS_SERVER_NAME] : [];
-    return ok(await this.#sign(identity, publicKey, { beginMs, serial, dns }));
+    return ok(await this.#sign(identity, publicKey, { notBeforeMinMs, serial, dns }));
   }
 
   /** The server's own certificate: serves HTTPS and signs manifests. The key lives in memory only. */
@@ -190,7 +190,7 @@ export class Issuer {
   /** To be called daily: a long-lived server replaces its intermediate at half its life. */
   async renew(): Promise<void> {
     const nowMs = this.#nowMs();
-    if (!isHalfSpent(this.#intermediate, nowMs)) return;
+    if (!isPastHalfLife(this.#intermediate, nowMs)) return;
     const { trustDomain } = this;
     const lifetimeMs = INTERMEDIATE_LIFETIME_MS;
     const intermediate = await createIntermediate(this.#root, { trustDomain, nowMs, lifetimeMs });
@@ -202,33 +202,33 @@ export class Issuer {
     identity: string,
     publicKey: Uint8Array,
     {
-      beginMs = 0,
+      notBeforeMinMs = 0,
       serial,
       dns = [],
       ips = [],
     }: {
       /** Valid from then on at the earliest. */
-      readonly beginMs?: number;
+      readonly notBeforeMinMs?: number;
       readonly serial?: string | undefined;
       readonly dns?: readonly string[];
       readonly ips?: readonly string[];
     },
   ): Promise<Issued> {
-    const authority = this.#intermediate;
+    const ca = this.#intermediate;
     const issuedAtMs = this.#nowMs();
-    const leaf = await issueCertificate(authority, {
+    const leaf = await issueCertificate(ca, {
       publicKey,
       identity,
       serial,
       dns,
       ips,
       nowMs: issuedAtMs,
-      backdateMs: Math.min(BACKDATE_MS, issuedAtMs - beginMs),
+      backdateMs: Math.min(BACKDATE_MS, issuedAtMs - notBeforeMinMs),
       lifetimeMs: this.leafLifetimeMs,
     });
     // The runtime's parser is many times faster than readCertificate().
     const notAfterMs = Date.parse(new X509Certificate(leaf).validTo);
-    return { identity, certificates: [leaf, authority.certificatePem], issuedAtMs, notAfterMs };
+    return { identity, certificates: [leaf, ca.certificatePem], issuedAtMs, notAfterMs };
   }
 }
 
@@ -240,7 +240,7 @@ export function isGranted(identity: string, grant: Grant, trustDomain: string): 
   return grant.serviceAccounts.includes(`${namespace}/${serviceAccount}`);
 }
 
-function isHalfSpent({ certificatePem }: Authority, nowMs: number): boolean {
+function isPastHalfLife({ certificatePem }: CaKeyPair, nowMs: number): boolean {
   const facts = readCertificate(certificatePem);
   return facts === undefined || nowMs > (facts.notBeforeMs + facts.notAfterMs) / 2;
 }

@@ -49,7 +49,7 @@ export interface JoinTokenRecord extends Extras {
   readonly expiresAtMs: number;
 }
 
-export interface MadeToken {
+export interface CreatedToken {
   /** `im1....`: shown once. */
   readonly text: string;
   readonly record: JoinTokenRecord;
@@ -63,10 +63,10 @@ export function makeJoinToken(
     readonly who: string;
     readonly nowMs: number;
     /** Accounts that the host holds already. */
-    readonly held?: readonly string[];
+    readonly existingAccounts?: readonly string[];
   },
-): Result<MadeToken, readonly Problem[]> {
-  const problems = problemsOfGrant(grant, from.held ?? []);
+): Result<CreatedToken, readonly Problem[]> {
+  const problems = problemsOfGrant(grant, from.existingAccounts ?? []);
   if (problems.length > 0) return err(problems);
   const { host, serviceAccounts, addresses, ttlMs, ...extras } = grant;
   const secret = makeSecret();
@@ -90,7 +90,7 @@ export function makeJoinToken(
 /** `held`: accounts that the host holds already. They count for the limits. */
 export function problemsOfAccounts(
   serviceAccounts: readonly string[],
-  held: readonly string[],
+  existingAccounts: readonly string[],
 ): Problem[] {
   const problems: Problem[] = [];
   const report = (path: string, reason: string) =>
@@ -98,7 +98,7 @@ export function problemsOfAccounts(
   if (serviceAccounts.length > TOKEN_ACCOUNTS_MAX) {
     report("serviceAccounts", `has more than ${TOKEN_ACCOUNTS_MAX} items`);
   }
-  if (new Set([...held, ...serviceAccounts]).size > HOST_ACCOUNTS_MAX) {
+  if (new Set([...existingAccounts, ...serviceAccounts]).size > HOST_ACCOUNTS_MAX) {
     report("serviceAccounts", `a host holds at most ${HOST_ACCOUNTS_MAX}: remove some first`);
   }
   for (const [i, account] of serviceAccounts.entries()) {
@@ -113,7 +113,7 @@ export function problemsOfAccounts(
 
 function problemsOfGrant(
   { host, serviceAccounts, addresses, ttlMs, group }: JoinGrant,
-  held: readonly string[],
+  existingAccounts: readonly string[],
 ): Problem[] {
   const problems: Problem[] = [];
   const report = (path: string, reason: string) =>
@@ -124,7 +124,7 @@ function problemsOfGrant(
     report("host", "must be fixed text with one `*`, such as `web-*`");
   if (group !== undefined && addresses.length > 0)
     report("addresses", "cannot be stated for a group: each host has its own");
-  problems.push(...problemsOfAccounts(serviceAccounts, held));
+  problems.push(...problemsOfAccounts(serviceAccounts, existingAccounts));
   if (addresses.length > TOKEN_ADDRESSES_MAX) {
     report("addresses", `has more than ${TOKEN_ADDRESSES_MAX} items`);
   }

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { addressForOthers } from "./addresses.ts";
+import { advertisableAddress } from "./addresses.ts";
 
 test("addresses that mean something else on every host, or are the mesh's own, are left out", () => {
   for (const text of [
@@ -19,11 +19,11 @@ test("addresses that mean something else on every host, or are the mesh's own, a
     "10.1",
     "",
   ])
-    expect([text, addressForOthers(text)]).toEqual([text, undefined]);
+    expect([text, advertisableAddress(text)]).toEqual([text, undefined]);
 });
 
 test("an address is written in one way", () => {
-  expect(addressForOthers("10.0.0.1")).toBe("10.0.0.1");
-  expect(addressForOthers("FD00:0:0::0001")).toBe("fd00::1");
-  expect(addressForOthers("::ffff:10.0.0.1")).toBe("10.0.0.1");
+  expect(advertisableAddress("10.0.0.1")).toBe("10.0.0.1");
+  expect(advertisableAddress("FD00:0:0::0001")).toBe("fd00::1");
+  expect(advertisableAddress("::ffff:10.0.0.1")).toBe("10.0.0.1");
 });

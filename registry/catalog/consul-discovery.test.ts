@@ -6,7 +6,7 @@ import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi } from "../consul/catalog-api.ts";
 import { ConsulClient } from "../consul/client.ts";
-import { believe, discoverServices, FORGET_AFTER_MS } from "./consul-discovery.ts";
+import { discoverServices, FORGET_AFTER_MS, mergeDiscovered } from "./consul-discovery.ts";
 
 const service = (name: string, ...addresses: readonly string[]): DiscoveredService => ({
   name,
@@ -19,21 +19,21 @@ const byName = (...services: readonly DiscoveredService[]) =>
 test("a service that Consul lists no more is kept for ten minutes, counted anew each time it was back", () => {
   const missing = new Map<string, number>();
   const web = service("web", "10.0.0.1");
-  const look = (seen: ReadonlyMap<string, DiscoveredService>, nowMs: number) =>
-    believe(byName(web), seen, missing, nowMs);
-  expect(look(new Map(), 0)).toEqual([web]);
-  expect(look(new Map(), FORGET_AFTER_MS - 1)).toEqual([web]);
-  expect(look(byName(web), FORGET_AFTER_MS - 1)).toEqual([web]);
-  expect(look(new Map(), FORGET_AFTER_MS)).toEqual([web]);
-  expect(look(new Map(), 2 * FORGET_AFTER_MS)).toEqual([]);
+  const poll = (seen: ReadonlyMap<string, DiscoveredService>, nowMs: number) =>
+    mergeDiscovered(byName(web), seen, missing, nowMs);
+  expect(poll(new Map(), 0)).toEqual([web]);
+  expect(poll(new Map(), FORGET_AFTER_MS - 1)).toEqual([web]);
+  expect(poll(byName(web), FORGET_AFTER_MS - 1)).toEqual([web]);
+  expect(poll(new Map(), FORGET_AFTER_MS)).toEqual([web]);
+  expect(poll(new Map(), 2 * FORGET_AFTER_MS)).toEqual([]);
 });
 
 test("a service without a healthy instance keeps those it had, and a new one begins with none", () => {
   const [web, none] = [service("web", "10.0.0.1"), service("web")];
-  expect(believe(byName(web), byName(none), new Map(), 0)).toEqual([web]);
-  expect(believe(new Map(), byName(none), new Map(), 0)).toEqual([none]);
+  expect(mergeDiscovered(byName(web), byName(none), new Map(), 0)).toEqual([web]);
+  expect(mergeDiscovered(new Map(), byName(none), new Map(), 0)).toEqual([none]);
   const other = service("web", "10.0.0.2");
-  expect(believe(byName(web), byName(other), new Map(), 0)).toEqual([other]);
+  expect(mergeDiscovered(byName(web), byName(other), new Map(), 0)).toEqual([other]);
 });
 
 const RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';
@@ -48,13 +48,13 @@ test("a token that may no more read gets 200 and nothing, which takes nothing aw
   const client = new ConsulClient({ url: consul.url, token });
   const api = new ConsulCatalogApi(client);
   let known: readonly DiscoveredService[] = [];
-  let troubles: string[] = [];
+  let warnings: string[] = [];
   const stop = discoverServices({
     api,
     clock: systemClock(),
     timers: systemTimers(),
     random: new SeededRandom(1),
-    log: { ...SILENT_LOG, warn: (_, fields) => void troubles.push(String(fields?.["cause"])) },
+    log: { ...SILENT_LOG, warn: (_, fields) => void warnings.push(String(fields?.["cause"])) },
     known: () => Promise.resolve(known),
     discover: (found) => {
       known = found;
@@ -69,7 +69,7 @@ test("a token that may no more read gets 200 and nothing, which takes nothing aw
     }
   };
   const register = (name: string, address: string) =>
-    consul.ask("PUT", "/v1/catalog/register", {
+    consul.request("PUT", "/v1/catalog/register", {
       Node: "elsewhere",
       Address: address,
       Service: { Service: name, Address: address, Port: 80 },
@@ -79,14 +79,14 @@ test("a token that may no more read gets 200 and nothing, which takes nothing aw
   await register("web", "10.0.0.1");
   await until("web", () => names() === "web");
   const [policy] = (
-    await consul.ask<{ ID: string; Name: string }[]>("GET", "/v1/acl/policies")
+    await consul.request<{ ID: string; Name: string }[]>("GET", "/v1/acl/policies")
   ).filter(({ Name }) => Name === "mesh");
   const change = (rules: string) =>
-    consul.ask("PUT", `/v1/acl/policy/${policy?.ID}`, { Name: "mesh", Rules: rules });
-  troubles = [];
+    consul.request("PUT", `/v1/acl/policy/${policy?.ID}`, { Name: "mesh", Rules: rules });
+  warnings = [];
   await change('key_prefix "" { policy = "read" }');
   await register("db", "10.0.0.2");
-  await until("blindness", () => troubles.some((one) => one.includes("may not read services")));
+  await until("blindness", () => warnings.some((one) => one.includes("may not read services")));
   expect((await api.services()).value).toEqual([]);
   expect(names()).toBe("web");
   await change(RULES);

@@ -11,7 +11,7 @@ import type { Log } from "../../agent/base/log.ts";
 import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
 import type { Blocking, ConsulFailure, Indexed } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
-import { addressForOthers } from "./addresses.ts";
+import { advertisableAddress } from "./addresses.ts";
 
 export const FORGET_AFTER_MS = 600_000;
 /** Services and instances of each; more are left out, and that is logged. */
@@ -19,12 +19,12 @@ export const DISCOVERED_SERVICES_MAX = 2_000;
 export const DISCOVERED_INSTANCES_MAX = 1_000;
 /** All services are read again at most this often. */
 export const REFRESH_INTERVAL_MS = 1_000;
-const AT_ONCE = 8;
+const CONCURRENT_READS = 8;
 /** On every node of ours, and in the meta of all we register. */
-export const OURS = "ironmesh";
+export const MESH_META_KEY = "ironmesh";
 const CANARY = "consul";
 /** `localhost` is each host's own (RFC 6761 6.3), whoever registers it. */
-const NEVER_TAKEN = [CANARY, "localhost"];
+const IGNORED_NAMES = [CANARY, "localhost"];
 const NAME = /^(?!.*--)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 
 export interface DiscoveryDeps extends WatchDeps {
@@ -41,7 +41,7 @@ export interface DiscoveryDeps extends WatchDeps {
 /** Runs until the returned function is called. */
 export function discoverServices(deps: DiscoveryDeps): () => void {
   const discovery = new Discovery(deps);
-  const onFailure = (cause: Error): void => discovery.note(cause);
+  const onFailure = (cause: Error): void => discovery.reportFailure(cause);
   const watched = { onValue: () => discovery.refresh(), onFailure };
   const { api } = deps;
   const reads: readonly ((blocking: Blocking) => Promise<Indexed<unknown>>)[] = [
@@ -60,8 +60,8 @@ export function discoverServices(deps: DiscoveryDeps): () => void {
 class Discovery {
   readonly #deps: DiscoveryDeps;
   readonly #missingSinceMs = new Map<string, number>();
-  #turn: Promise<void> = Promise.resolve();
-  #trouble: string | undefined;
+  #serial: Promise<void> = Promise.resolve();
+  #lastError: string | undefined;
 
   constructor(deps: DiscoveryDeps) {
     this.#deps = deps;
@@ -69,15 +69,15 @@ class Discovery {
 
   /** Rejects when Consul's answers were not to be had or not to be believed; then nothing changed. */
   refresh(): Promise<void> {
-    const done = this.#turn.then(() => this.#refresh());
-    this.#turn = done.catch(() => undefined); // its caller is told
+    const done = this.#serial.then(() => this.#refresh());
+    this.#serial = done.catch(() => undefined); // its caller is told
     return done;
   }
 
-  note(cause: Error | ConsulFailure): void {
+  reportFailure(cause: Error | ConsulFailure): void {
     this.#deps.onFailure?.(cause);
-    if (this.#trouble === cause.message) return;
-    this.#trouble = cause.message;
+    if (this.#lastError === cause.message) return;
+    this.#lastError = cause.message;
     this.#deps.log.warn("services in Consul are not to be had: the mesh keeps those it knows", {
       cause: cause.message,
       next: "next" in cause ? cause.next : undefined,
@@ -87,35 +87,37 @@ class Discovery {
   async #refresh(): Promise<void> {
     const { api, clock, log } = this.#deps;
     const names = (await api.services()).value;
-    if (!names.includes(CANARY)) throw new Blind();
-    const valid = names.filter((name) => !NEVER_TAKEN.includes(name) && NAME.test(name));
-    const wanted = (await ofOthers(api, valid)).sort();
+    if (!names.includes(CANARY)) throw new FilteredResponseError();
+    const valid = names.filter((name) => !IGNORED_NAMES.includes(name) && NAME.test(name));
+    const wanted = (await withoutMeshServices(api, valid)).sort();
     if (wanted.length > DISCOVERED_SERVICES_MAX)
       log.warn("Consul has more services than the mesh takes from it", {
         services: wanted.length,
         taken: DISCOVERED_SERVICES_MAX,
       });
     const seen = new Map<string, DiscoveredService>();
-    await atOnce(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
-      const instances = (await api.instances(name)).filter(({ meta }) => meta[OURS] === undefined);
+    await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
+      const instances = (await api.instances(name)).filter(
+        ({ meta }) => meta[MESH_META_KEY] === undefined,
+      );
       // One that only we registered is ours, not found.
       if (instances.length > 0) seen.set(name, serviceOf(name, instances));
     });
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));
-    await this.#deps.discover(believe(before, seen, this.#missingSinceMs, clock.nowMs()));
-    if (this.#trouble !== undefined) log.info("services in Consul are to be had again");
-    this.#trouble = undefined;
+    await this.#deps.discover(mergeDiscovered(before, seen, this.#missingSinceMs, clock.nowMs()));
+    if (this.#lastError !== undefined) log.info("services in Consul are to be had again");
+    this.#lastError = undefined;
   }
 }
 
 /** Leaves out the services that only the mesh has published, if that takes fewer requests than reading them all.
  *  Each change in the catalog causes a refresh, so thousands of the mesh's own services would be read again and again. */
-async function ofOthers(api: ConsulCatalogApi, names: string[]): Promise<string[]> {
-  if (names.length <= AT_ONCE) return names;
-  const nodes = await api.nodes(`${OURS} not in Meta`);
+async function withoutMeshServices(api: ConsulCatalogApi, names: string[]): Promise<string[]> {
+  if (names.length <= CONCURRENT_READS) return names;
+  const nodes = await api.nodes(`${MESH_META_KEY} not in Meta`);
   if (nodes.length >= names.length) return names;
   const found = new Set<string>();
-  await atOnce(
+  await forEachConcurrently(
     nodes.map(({ node }) => node),
     async (node) => {
       for (const { service } of await api.servicesOn(node)) found.add(service);
@@ -125,7 +127,7 @@ async function ofOthers(api: ConsulCatalogApi, names: string[]): Promise<string[
 }
 
 /** What the mesh is to believe. `missingSinceMs` remembers from one call to the next since when Consul has not listed what. */
-export function believe(
+export function mergeDiscovered(
   before: ReadonlyMap<string, DiscoveredService>,
   seen: ReadonlyMap<string, DiscoveredService>,
   missingSinceMs: Map<string, number>,
@@ -133,23 +135,23 @@ export function believe(
 ): DiscoveredService[] {
   for (const name of [...missingSinceMs.keys()])
     if (seen.has(name) || !before.has(name)) missingSinceMs.delete(name);
-  const believed = new Map<string, DiscoveredService>();
+  const merged = new Map<string, DiscoveredService>();
   for (const [name, service] of before) {
     if (seen.has(name)) continue;
     const sinceMs = missingSinceMs.get(name) ?? nowMs;
     missingSinceMs.set(name, sinceMs);
-    if (nowMs - sinceMs < FORGET_AFTER_MS) believed.set(name, service);
+    if (nowMs - sinceMs < FORGET_AFTER_MS) merged.set(name, service);
   }
   for (const [name, service] of seen) {
-    const held = before.get(name);
+    const previous = before.get(name);
     const isEmpty = service.endpoints.length === 0;
-    believed.set(name, isEmpty && held !== undefined ? held : service);
+    merged.set(name, isEmpty && previous !== undefined ? previous : service);
   }
-  return [...believed.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+  return [...merged.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
 /** Consul answered, and hid itself. */
-class Blind extends Error {
+class FilteredResponseError extends Error {
   readonly next =
     'give the server\'s Consul token `service_prefix "" { policy = "read" }` and `node_prefix "" { policy = "read" }`';
 
@@ -185,7 +187,7 @@ function endpointOf({
   meta,
 }: Instance): DiscoveredEndpoint | undefined {
   const written = address === "" ? nodeAddress : address;
-  const canonical = addressForOthers(written);
+  const canonical = advertisableAddress(written);
   if (canonical === undefined || port < 1 || port > 65_535) return undefined;
   const version = meta["version"];
   return {
@@ -201,10 +203,13 @@ function protocolOf(meta: string | undefined): DiscoveredService["protocol"] {
   return word === "HTTP" || word === "TCP" ? word : "";
 }
 
-async function atOnce<T>(items: readonly T[], run: (item: T) => Promise<void>): Promise<void> {
+async function forEachConcurrently<T>(
+  items: readonly T[],
+  run: (item: T) => Promise<void>,
+): Promise<void> {
   const left = [...items].reverse();
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, lane));
+  await Promise.all(Array.from({ length: CONCURRENT_READS }, worker));
 }

@@ -7,18 +7,18 @@ import type {
   NodeRegistration,
   ServiceRegistration,
 } from "../consul/catalog-api.ts";
-import { OURS } from "./consul-discovery.ts";
+import { MESH_META_KEY } from "./consul-discovery.ts";
 
 export const CHECK_ID = "ironmesh-agent";
 
-export interface Wanted {
+export interface DesiredNode {
   readonly node: NodeRegistration;
   readonly check: CheckRegistration;
   /** By id. */
   readonly services: Map<string, ServiceRegistration>;
 }
 
-interface Held {
+interface CachedNode {
   /** Canonical JSON, as in `services`. */
   node: string;
   status: string | undefined;
@@ -34,7 +34,7 @@ type Api = Pick<
 /** Methods reject with ConsulFailure; call forget() then. */
 export class ConsulNodes {
   readonly #api: Api;
-  #held = new Map<string, Held>();
+  #cached = new Map<string, CachedNode>();
 
   constructor(api: Api) {
     this.#api = api;
@@ -42,18 +42,20 @@ export class ConsulNodes {
 
   /** write() has read all nodes of the last comparison. */
   get isCompared(): boolean {
-    return [...this.#held.values()].every(({ services }) => services !== undefined);
+    return [...this.#cached.values()].every(({ services }) => services !== undefined);
   }
 
   forget(): void {
-    this.#held.clear();
+    this.#cached.clear();
   }
 
   /** Reads the mesh's nodes and their checks, and returns their number. write() reads their services. */
   async startComparison(): Promise<number> {
-    const ours = (await this.#api.nodes()).filter(({ nodeMeta }) => nodeMeta[OURS] === "1");
+    const ours = (await this.#api.nodes()).filter(
+      ({ nodeMeta }) => nodeMeta[MESH_META_KEY] === "1",
+    );
     const statuses = await this.#api.statusesOf(CHECK_ID);
-    this.#held = new Map(
+    this.#cached = new Map(
       ours.map((one) => [
         one.node,
         { node: canonicalJson(one), status: statuses.get(one.node), services: undefined },
@@ -64,45 +66,49 @@ export class ConsulNodes {
 
   /** Makes Consul hold `wanted`, node by node, while `hasTime`. False: the time ran out. `keepsPassing`: no check changes to critical. */
   async write(
-    wanted: ReadonlyMap<string, Wanted>,
+    desired: ReadonlyMap<string, DesiredNode>,
     keepsPassing: boolean,
     hasTime: () => boolean,
   ): Promise<boolean> {
-    for (const name of new Set([...this.#held.keys(), ...wanted.keys()])) {
+    for (const name of new Set([...this.#cached.keys(), ...desired.keys()])) {
       if (!hasTime()) return false;
-      const want = wanted.get(name);
-      if (want !== undefined) await this.#writeNode(want, keepsPassing);
+      const desiredNode = desired.get(name);
+      if (desiredNode !== undefined) await this.#writeNode(desiredNode, keepsPassing);
       else {
         await this.#api.deregister(name);
-        this.#held.delete(name);
+        this.#cached.delete(name);
       }
     }
     return true;
   }
 
-  async #writeNode({ node, check, services }: Wanted, keepsPassing: boolean): Promise<void> {
+  async #writeNode({ node, check, services }: DesiredNode, keepsPassing: boolean): Promise<void> {
     const api = this.#api;
-    const held = this.#held.get(node.node) ?? { node: "", status: undefined, services: new Map() };
-    this.#held.set(node.node, held);
+    const cached = this.#cached.get(node.node) ?? {
+      node: "",
+      status: undefined,
+      services: new Map(),
+    };
+    this.#cached.set(node.node, cached);
     const text = canonicalJson(node);
-    const isSpared = keepsPassing && held.status === "passing";
-    if (held.node !== text || (held.status !== check.status && !isSpared)) {
+    const isSpared = keepsPassing && cached.status === "passing";
+    if (cached.node !== text || (cached.status !== check.status && !isSpared)) {
       await api.register(node, isSpared ? {} : { check });
-      held.node = text;
-      if (!isSpared) held.status = check.status;
+      cached.node = text;
+      if (!isSpared) cached.status = check.status;
     }
-    held.services ??= new Map(
+    cached.services ??= new Map(
       (await api.servicesOn(node.node)).map((one) => [one.id, canonicalJson(one)]),
     );
-    for (const id of held.services.keys()) {
+    for (const id of cached.services.keys()) {
       if (services.has(id)) continue;
       await api.deregister(node.node, id);
-      held.services.delete(id);
+      cached.services.delete(id);
     }
     for (const [id, service] of services) {
       const described = canonicalJson(service);
-      if (held.services.get(id) !== described) await api.register(node, { service });
-      held.services.set(id, described);
+      if (cached.services.get(id) !== described) await api.register(node, { service });
+      cached.services.set(id, described);
     }
   }
 }

@@ -34,9 +34,9 @@ function serverOf(consul: ConsulClient, hosts: string[]) {
   const clock = new VirtualClock();
   const api = new ConsulCatalogApi(consul);
   const writes = spyOn(api, "register");
-  let turnEnded = (): void => undefined;
+  let syncEnded = (): void => undefined;
   const after = () => {
-    turnEnded();
+    syncEnded();
     return { cancel() {} };
   };
   const publisher = new ConsulPublisher("test", {
@@ -45,16 +45,16 @@ function serverOf(consul: ConsulClient, hosts: string[]) {
     ...{ version: () => "1", connectedHosts: () => hosts, known: async () => [] },
   });
   /** Returns the number of registrations. */
-  const turn = async (afterMs: number): Promise<number> => {
+  const sync = async (afterMs: number): Promise<number> => {
     writes.mockClear();
     clock.pass(afterMs);
     await new Promise<void>((resolve) => {
-      turnEnded = resolve;
+      syncEnded = resolve;
       publisher.start();
     });
     return writes.mock.calls.length;
   };
-  return { turn, stop: () => publisher.stop() };
+  return { sync, stop: () => publisher.stop() };
 }
 
 fullTierTest()(
@@ -70,23 +70,23 @@ fullTierTest()(
         serverOf(consul, ["vm-2"]),
         serverOf(consul, ["vm-3"]),
       ];
-      expect(await first.turn(0)).toBe(3 + 3 * SERVICES.length);
-      for (const server of [second, third, first]) await server.turn(0);
-      expect(await first.turn(60_000)).toBe(0);
+      expect(await first.sync(0)).toBe(3 + 3 * SERVICES.length);
+      for (const server of [second, third, first]) await server.sync(0);
+      expect(await first.sync(60_000)).toBe(0);
       await api.deregister("ironmesh-vm-1", (await api.servicesOn("ironmesh-vm-1"))[0]?.id);
-      expect(await first.turn(60_000)).toBe(1);
+      expect(await first.sync(60_000)).toBe(1);
 
       await third.stop();
-      expect(await first.turn(1_000)).toBe(0);
+      expect(await first.sync(1_000)).toBe(0);
       await first.stop();
       await Bun.sleep(1_200); // Consul's lock delay.
-      expect(await second.turn(5_000)).toBe(0);
+      expect(await second.sync(5_000)).toBe(0);
       expect(await statuses()).toEqual(["passing", "passing", "passing"]);
-      expect(await second.turn(15_000)).toBe(2);
+      expect(await second.sync(15_000)).toBe(2);
       expect(await statuses()).toEqual(["critical", "passing", "critical"]);
 
       const Service = { Service: "service-3", Port: 80 };
-      await running.ask("PUT", "/v1/catalog/register", {
+      await running.request("PUT", "/v1/catalog/register", {
         Node: "other",
         Address: "10.0.1.1",
         Service,

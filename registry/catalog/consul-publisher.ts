@@ -10,8 +10,8 @@ import type { Log } from "../../agent/base/log.ts";
 import type { ConsulCatalogApi, ServiceRegistration } from "../consul/catalog-api.ts";
 import type { ConsulClient } from "../consul/client.ts";
 import type { WatchDeps } from "../consul/watch.ts";
-import { OURS } from "./consul-discovery.ts";
-import { CHECK_ID, ConsulNodes, type Wanted } from "./consul-nodes.ts";
+import { MESH_META_KEY } from "./consul-discovery.ts";
+import { CHECK_ID, ConsulNodes, type DesiredNode } from "./consul-nodes.ts";
 
 /** How late Consul may learn of a change. */
 export const PUBLISH_INTERVAL_MS = 1_000;
@@ -21,7 +21,7 @@ const RENEW_EVERY_MS = 4_000;
 /** What Consul holds is compared anew this often: somebody may have removed it. */
 const COMPARE_EVERY_MS = 60_000;
 /** One turn writes for this long at most, so that the session is renewed in time. The next turn goes on. */
-const WRITE_TURN_MS = 2_000;
+const WRITE_SLICE_MS = 2_000;
 /** After a server is lost, its hosts have this long to reach another before their check fails. */
 const FAILOVER_GRACE_MS = 15_000;
 /** Consul's own limits for meta. */
@@ -52,15 +52,15 @@ export class ConsulPublisher {
   #session: string | undefined;
   #renewedAtMs = Number.NEGATIVE_INFINITY;
   #comparedAtMs = Number.NEGATIVE_INFINITY;
-  #told = "";
+  #publishedHosts = "";
   /** Holds the lock, as of the last renewal. */
   #isWriter = false;
   /** What was wanted of, when all of it was written. */
   #writtenFor = "";
-  #trouble: string | undefined;
+  #lastError: string | undefined;
   #timer: Timer | undefined;
   #isStopped = false;
-  #turn: Promise<void> = Promise.resolve();
+  #iteration: Promise<void> = Promise.resolve();
 
   constructor(prefix: string, deps: PublisherDeps) {
     this.#prefix = prefix;
@@ -69,11 +69,11 @@ export class ConsulPublisher {
   }
 
   start(): void {
-    this.#turn = this.#tick()
+    this.#iteration = this.#tick()
       .then(() => {
-        this.#trouble = undefined;
+        this.#lastError = undefined;
       })
-      .catch((cause: unknown) => this.#note(cause))
+      .catch((cause: unknown) => this.#onFailure(cause))
       .then(() => {
         if (this.#isStopped) return;
         this.#timer = this.#deps.timers.after(PUBLISH_INTERVAL_MS, () => this.start());
@@ -84,18 +84,18 @@ export class ConsulPublisher {
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
-    await this.#turn;
+    await this.#iteration;
     const session = this.#session;
     if (session !== undefined)
       await this.#deps.consul.destroySession(session).catch(() => undefined); // it ends by itself
   }
 
-  #note(cause: unknown): void {
+  #onFailure(cause: unknown): void {
     // Whatever was under way is written again from the start.
     this.#forget();
     const message = cause instanceof Error ? cause.message : String(cause);
-    if (this.#trouble === message) return;
-    this.#trouble = message;
+    if (this.#lastError === message) return;
+    this.#lastError = message;
     const next = cause instanceof Error && "next" in cause ? String(cause.next) : undefined;
     this.#deps.log.warn("the mesh's services are not written to Consul's catalog", {
       cause: message,
@@ -106,10 +106,10 @@ export class ConsulPublisher {
   async #tick(): Promise<void> {
     const { consul } = this.#deps;
     const session = await this.#liveSession();
-    const told = JSON.stringify([...this.#deps.connectedHosts()].sort());
-    if (told !== this.#told) {
-      await consul.acquire(`${this.#prefix}/server/${session}`, told, session);
-      this.#told = told;
+    const hostsJson = JSON.stringify([...this.#deps.connectedHosts()].sort());
+    if (hostsJson !== this.#publishedHosts) {
+      await consul.acquire(`${this.#prefix}/server/${session}`, hostsJson, session);
+      this.#publishedHosts = hostsJson;
     }
     if (this.#isWriter) await this.#publish();
     else this.#forget();
@@ -126,12 +126,12 @@ export class ConsulPublisher {
       this.#writtenFor = "";
     }
     const keepsPassing = clock.nowMs() < this.#graceUntilMs;
-    const wantedFor = `${version()} ${keepsPassing} ${[...seen].sort().join()}`;
-    if (wantedFor === this.#writtenFor) return;
-    const wanted = wantedOf(this.#deps, seen, await known());
-    const untilMs = clock.nowMs() + WRITE_TURN_MS;
-    const isDone = await this.#nodes.write(wanted, keepsPassing, () => clock.nowMs() < untilMs);
-    this.#writtenFor = isDone ? wantedFor : "";
+    const fingerprint = `${version()} ${keepsPassing} ${[...seen].sort().join()}`;
+    if (fingerprint === this.#writtenFor) return;
+    const desired = desiredNodes(this.#deps, seen, await known());
+    const untilMs = clock.nowMs() + WRITE_SLICE_MS;
+    const isDone = await this.#nodes.write(desired, keepsPassing, () => clock.nowMs() < untilMs);
+    this.#writtenFor = isDone ? fingerprint : "";
   }
 
   #startGrace(): void {
@@ -147,12 +147,12 @@ export class ConsulPublisher {
 
   async #liveSession(): Promise<string> {
     const { consul, clock } = this.#deps;
-    const held = this.#session;
-    if (held !== undefined && clock.nowMs() - this.#renewedAtMs < RENEW_EVERY_MS) return held;
-    const isLive = held !== undefined && (await consul.renewSession(held));
-    if (!isLive) this.#told = "";
+    const current = this.#session;
+    if (current !== undefined && clock.nowMs() - this.#renewedAtMs < RENEW_EVERY_MS) return current;
+    const isLive = current !== undefined && (await consul.renewSession(current));
+    if (!isLive) this.#publishedHosts = "";
     const session = isLive
-      ? held
+      ? current
       : await consul.createSession({
           name: "ironmesh config server",
           ttlMs: SESSION_TTL_MS,
@@ -196,18 +196,18 @@ export class ConsulPublisher {
 }
 
 /** By node. */
-function wantedOf(
+function desiredNodes(
   { services, endpointsOf }: Pick<PublisherDeps, "services" | "endpointsOf">,
   seen: ReadonlySet<string>,
   discovered: readonly DiscoveredService[],
-): Map<string, Wanted> {
-  const wanted = new Map<string, Wanted>();
-  const there = new Set(
+): Map<string, DesiredNode> {
+  const desired = new Map<string, DesiredNode>();
+  const registered = new Set(
     discovered.flatMap(({ name, endpoints }) =>
       endpoints.map(({ address, port }) => `${name} ${address} ${port}`),
     ),
   );
-  const taken = new Map<string, string>();
+  const hostByName = new Map<string, string>();
   for (const service of services()) {
     if (service.name.includes(".")) continue; // a ServiceEntry's host: Consul answers no such name
     for (const endpoint of endpointsOf(service.host)) {
@@ -215,16 +215,16 @@ function wantedOf(
       numbersOf(endpoint).forEach(({ port, targetPort }, i) => {
         const name = consulName(service, i === 0 ? undefined : port);
         // Consul's names are flat: the first service by host keeps one.
-        if ((taken.get(name) ?? service.host) !== service.host) return;
-        taken.set(name, service.host);
-        if (there.has(`${name} ${endpoint.address} ${targetPort}`)) return; // its own Consul agent registered it
-        const on = nodeOf(wanted, endpoint, seen);
+        if ((hostByName.get(name) ?? service.host) !== service.host) return;
+        hostByName.set(name, service.host);
+        if (registered.has(`${name} ${endpoint.address} ${targetPort}`)) return; // its own Consul agent registered it
+        const on = nodeOf(desired, endpoint, seen);
         const registration = registrationOf(name, service, endpoint, targetPort);
         on.services.set(registration.id, registration);
       });
     }
   }
-  return wanted;
+  return desired;
 }
 
 /** Consul knows no protocols: a TCP and a UDP port of one number are one there. */
@@ -232,16 +232,16 @@ const numbersOf = ({ ports }: CatalogEndpoint): CatalogEndpoint["ports"] =>
   ports.filter(({ port }, i) => ports.findIndex((one) => one.port === port) === i);
 
 function nodeOf(
-  wanted: Map<string, Wanted>,
+  desired: Map<string, DesiredNode>,
   { host, address }: CatalogEndpoint,
   seen: ReadonlySet<string>,
-): Wanted {
+): DesiredNode {
   const name = NODE_PREFIX + host;
-  const known = wanted.get(name);
+  const known = desired.get(name);
   if (known !== undefined) return known;
   const isSeen = seen.has(host);
-  const made: Wanted = {
-    node: { node: name, address, nodeMeta: { [OURS]: "1", "external-node": "true" } },
+  const made: DesiredNode = {
+    node: { node: name, address, nodeMeta: { [MESH_META_KEY]: "1", "external-node": "true" } },
     check: {
       checkId: CHECK_ID,
       name: "ironmesh agent",
@@ -250,7 +250,7 @@ function nodeOf(
     },
     services: new Map(),
   };
-  wanted.set(name, made);
+  desired.set(name, made);
   return made;
 }
 
@@ -268,7 +268,7 @@ function registrationOf(
 ): ServiceRegistration {
   const { workload, namespace, serviceAccount, address, labels } = endpoint;
   const meta: Record<string, string> = {
-    [OURS]: "1",
+    [MESH_META_KEY]: "1",
     "ironmesh-service": service.host,
     "ironmesh-namespace": namespace,
     "ironmesh-workload": workload,
@@ -280,10 +280,10 @@ function registrationOf(
       meta[`label-${label}`] = value.slice(0, META_VALUE_CHARS_MAX);
   const version = labels["version"];
   const tags = version !== undefined && /^[a-z0-9-]{1,63}$/.test(version) ? [version] : [];
-  const place = createHash("sha256")
+  const hash = createHash("sha256")
     .update(`${namespace}/${workload} ${address} ${port}`)
     .digest("hex");
-  return { id: `ironmesh-${name}-${place.slice(0, 12)}`, service: name, address, port, tags, meta };
+  return { id: `ironmesh-${name}-${hash.slice(0, 12)}`, service: name, address, port, tags, meta };
 }
 
 function namesOf(text: string): readonly string[] {

@@ -9,9 +9,9 @@ import {
   type DiscoveredService,
   sourceOf,
 } from "../../agent/api/operator/discovered.ts";
-import { saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import { placeText } from "../../agent/base/net/listen-address.ts";
+import { formatListenAddress } from "../../agent/base/net/listen-address.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { type Draft, type Gathered, serviceHostOf } from "./draft.ts";
 
@@ -40,13 +40,13 @@ export function addDiscovered(
     const known = drafts.get(host) ?? alias;
     if (known === undefined) drafts.set(host, draftOf(host, service, declared));
     else {
-      const strangers = service.endpoints.filter((one) => !declared.has(keyOf(one)));
-      if (strangers.length === 0) continue;
-      const some = strangers.slice(0, 3).map(({ address, port }) => `${address}:${port}`);
+      const undeclared = service.endpoints.filter((one) => !declared.has(keyOf(one)));
+      if (undeclared.length === 0) continue;
+      const some = undeclared.slice(0, 3).map(({ address, port }) => `${address}:${port}`);
       warnings.push({
         document: titleOf(service),
         path: "",
-        reason: `has ${strangers.length} instances (${some.join(", ")}) that are no Workload's, and ${known.host} is declared: they get no traffic; declare them by a Workload, or by a ServiceEntry of another host`,
+        reason: `has ${undeclared.length} instances (${some.join(", ")}) that are no Workload's, and ${known.host} is declared: they get no traffic; declare them by a Workload, or by a ServiceEntry of another host`,
         severity: "warning",
       });
     }
@@ -63,15 +63,19 @@ function declaredAddresses(
   for (const { name, endpoints } of drafts) {
     for (const endpoint of endpoints) {
       const addresses = new Set([endpoint.address, ...(addressesOf.get(endpoint.host) ?? [])]);
-      const places = [...addresses].flatMap((address) =>
+      const listenAddresses = [...addresses].flatMap((address) =>
         endpoint.ports.flatMap(({ targetPort: port, isUdp }) => [
           { address, port },
           ...(isUdp === true ? [{ address, port, isUdp }] : []),
         ]),
       );
-      for (const place of places)
-        if (endpoint.taken?.includes(placeText(place.address, place.port)) !== true)
-          found.set(keyOf(place), { endpoint, service: name });
+      for (const listenAddress of listenAddresses)
+        if (
+          endpoint.taken?.includes(
+            formatListenAddress(listenAddress.address, listenAddress.port),
+          ) !== true
+        )
+          found.set(keyOf(listenAddress), { endpoint, service: name });
     }
   }
   return found;
@@ -88,7 +92,7 @@ function draftOf(
   const listed = service.ports ?? implied.map((port) => ({ port, name: "", protocol }));
   const ports = new Map(
     listed.map((one) => [
-      saysUdp(one) ? `${one.port}/udp` : one.port,
+      isUdpPort(one) ? `${one.port}/udp` : one.port,
       { ...one, from: titleOf(service) },
     ]),
   );
@@ -110,8 +114,8 @@ function endpointOf(
   declared: Declared | undefined,
 ): CatalogEndpoint {
   const { address, port, weight, labels, servicePort, isUdp } = found;
-  const asked = servicePort === undefined ? [...new Set([ANY_PORT, port])] : [servicePort];
-  const targets = asked.map((number) => ({
+  const servicePorts = servicePort === undefined ? [...new Set([ANY_PORT, port])] : [servicePort];
+  const targets = servicePorts.map((number) => ({
     port: number,
     targetPort: port,
     ...(isUdp === undefined ? {} : { isUdp }),
@@ -136,7 +140,7 @@ const keyOf = ({
   port,
   isUdp,
 }: Pick<DiscoveredEndpoint, "address" | "port" | "isUdp">): string =>
-  placeText(address, port, isUdp);
+  formatListenAddress(address, port, isUdp);
 
 const titleOf = (service: DiscoveredService): string =>
   `service ${service.name} of source ${sourceOf(service)}`;

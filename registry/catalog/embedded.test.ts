@@ -126,15 +126,15 @@ test("two namespaces may call the protocol of one outside port by different name
     metadata: { name: "api", namespace },
     spec: { hosts: ["api.example"], ports: [{ number: 443, name: "api", protocol }] },
   });
-  const areTaken = (one: string, other: string): boolean =>
+  const areAccepted = (one: string, other: string): boolean =>
     view([entry("default", one), entry("shop", other)], []).ok;
-  expect(areTaken("HTTPS", "TLS")).toBe(true);
-  expect(areTaken("http", "HTTP")).toBe(true);
-  expect(areTaken("TCP", "MONGO")).toBe(true);
-  expect(areTaken("GRPC", "HTTP2")).toBe(true);
-  expect(areTaken("HTTPS", "HTTP")).toBe(false);
-  expect(areTaken("TCP", "TLS")).toBe(false);
-  expect(areTaken("HTTP", "HTTP2")).toBe(false);
+  expect(areAccepted("HTTPS", "TLS")).toBe(true);
+  expect(areAccepted("http", "HTTP")).toBe(true);
+  expect(areAccepted("TCP", "MONGO")).toBe(true);
+  expect(areAccepted("GRPC", "HTTP2")).toBe(true);
+  expect(areAccepted("HTTPS", "HTTP")).toBe(false);
+  expect(areAccepted("TCP", "TLS")).toBe(false);
+  expect(areAccepted("HTTP", "HTTP2")).toBe(false);
 });
 
 test("a workload with a probe has endpoints where its app is ready", () => {

@@ -5,19 +5,19 @@ import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK, networksOfHosts } from "../../agent/api/networks.ts";
 import { readServiceEntry, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isSameProtocol, saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import { isSameProtocol, isUdpPort } from "../../agent/api/schema/port-protocol.ts";
 import {
   type CatalogEndpoint,
   type CatalogService,
   UNIT_BYTES_MAX,
 } from "../../agent/api/session/session.ts";
-import { readPlace } from "../../agent/base/net/listen-address.ts";
+import { parseListenAddress } from "../../agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
 import { serviceHostOf } from "./draft.ts";
-import { allot, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
+import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
 
 export class EmbeddedCatalog implements Catalog {
   view(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
@@ -26,17 +26,17 @@ export class EmbeddedCatalog implements Catalog {
     const { drafts, warnings } = gathered;
     const addressed = [...drafts.values()].filter(({ isNameOnly }) => isNameOnly !== true);
     const hosts = addressed.map(({ host }) => host);
-    const allotment = allot(
+    const allocation = allocateVirtualIps(
       input.reservations,
       hosts,
       input.nowMs,
       (host) => drafts.get(host)?.source,
     );
-    if (!allotment.ok) {
+    if (!allocation.ok) {
       const reason = `no virtual address is free for another service: at most ${VIRTUAL_ADDRESSES_MAX}, and a removed service keeps its own for a day`;
       return err([{ path: "", reason, severity: "error" }]);
     }
-    const { indexOf, changed } = allotment.value;
+    const { indexOf, changed } = allocation.value;
     const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
     const former = formerOwners(input.hosts);
     return ok({
@@ -44,9 +44,9 @@ export class EmbeddedCatalog implements Catalog {
       endpoints: new Map(
         sorted.map((draft) => [
           draft.host,
-          fitted(
+          truncateToUnit(
             draft.host,
-            inNetworks(last(former, draft.endpoints), gathered.networks),
+            inNetworks(moveToEnd(former, draft.endpoints), gathered.networks),
             warnings,
           ),
         ]),
@@ -69,7 +69,7 @@ function formerOwners(hosts: readonly CatalogHost[]): ReadonlySet<string> {
 }
 
 /** Moves these hosts' endpoints to the end. Of two endpoints at one address and port, agents use the first, with its host's health. */
-const last = (
+const moveToEnd = (
   hosts: ReadonlySet<string>,
   endpoints: readonly CatalogEndpoint[],
 ): readonly CatalogEndpoint[] =>
@@ -91,7 +91,7 @@ function bytesOf(endpoint: CatalogEndpoint): number {
 }
 
 /** The endpoints that fit into one unit. Every agent would refuse a larger unit, and with it all later versions. */
-function fitted(
+function truncateToUnit(
   host: string,
   endpoints: readonly CatalogEndpoint[],
   warnings: Problem[],
@@ -134,7 +134,7 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
   ...(draft.isFound === undefined ? {} : { isFound: draft.isFound }),
   ...(draft.isForeign === undefined ? {} : { isForeign: draft.isForeign }),
   ports: [...draft.ports.values()]
-    .sort((a, b) => a.port - b.port || Number(saysUdp(a)) - Number(saysUdp(b)))
+    .sort((a, b) => a.port - b.port || Number(isUdpPort(a)) - Number(isUdpPort(b)))
     .map(({ port, name, protocol }) => ({ port, name, protocol })),
 });
 
@@ -218,7 +218,7 @@ function placementOf(
     return known;
   const warnings: Problem[] = [];
   const ready = spec.hosts.filter((name, i) => {
-    const reason = whyNot(hosts.get(name), name, `${namespace}/${spec.serviceAccount}`);
+    const reason = noEndpointReason(hosts.get(name), name, `${namespace}/${spec.serviceAccount}`);
     if (reason === undefined) return isReady(document, spec, hosts.get(name), gathered);
     const path = `spec.hosts[${i}]`;
     warnings.push({ document: titleOf(document), path, reason, severity: "warning" });
@@ -281,11 +281,11 @@ function endpointsOn(
       ports: ports.map((port) => ({
         port: port.number,
         targetPort: port.targetPort ?? port.number,
-        ...(saysUdp(port) ? { isUdp: true as const } : {}),
+        ...(isUdpPort(port) ? { isUdp: true as const } : {}),
       })),
       hasAgent: true,
       ...(otherAddresses.length === 0 ? {} : { otherAddresses }),
-      ...takenOf(host, ports),
+      ...portConflictsOf(host, ports),
     };
   });
 }
@@ -313,7 +313,7 @@ function addSelected(
     const account = `${metadata.namespace}/${spec.serviceAccount}`;
     const ready = spec.hosts.filter(
       (name) =>
-        whyNot(hosts.get(name), name, account) === undefined &&
+        noEndpointReason(hosts.get(name), name, account) === undefined &&
         isReady(document, spec, hosts.get(name), gathered),
     );
     const own = new Map(Object.entries(spec.ports ?? {}));
@@ -330,17 +330,22 @@ function addSelected(
 
 const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
 
-function takenOf(
+function portConflictsOf(
   host: CatalogHost | undefined,
   ports: readonly ListenedPort[],
 ): Pick<CatalogEndpoint, "taken"> {
   const targets = new Set(ports.map(({ number, targetPort = number }) => targetPort));
-  const taken = host?.taken?.filter((place) => targets.has(readPlace(place).port)) ?? [];
+  const taken =
+    host?.taken?.filter((conflict) => targets.has(parseListenAddress(conflict).port)) ?? [];
   return taken.length === 0 ? {} : { taken };
 }
 
 /** Why a workload has no endpoint on a host. */
-function whyNot(host: CatalogHost | undefined, name: string, account: string): string | undefined {
+function noEndpointReason(
+  host: CatalogHost | undefined,
+  name: string,
+  account: string,
+): string | undefined {
   if (host === undefined) {
     return `names host ${name}, which has not joined: run \`meshctl token create --host ${name} --service-account ${account}\` and join it`;
   }
@@ -375,25 +380,30 @@ function draftOf({ drafts }: Gathered, host: string, name: string, namespace: st
   return draft;
 }
 
-interface PortAsked {
+interface DeclaredPort {
   readonly number: number;
   readonly name?: string | undefined;
   readonly protocol?: string | undefined;
 }
 
 /** Several resources may declare a port of one service, but not with different protocols: callers cannot know which holds. */
-function addPort(gathered: Gathered, draft: Draft, from: ResourceDocument, asked: PortAsked): void {
-  const key = saysUdp(asked) ? `${asked.number}/udp` : asked.number;
+function addPort(
+  gathered: Gathered,
+  draft: Draft,
+  from: ResourceDocument,
+  declared: DeclaredPort,
+): void {
+  const key = isUdpPort(declared) ? `${declared.number}/udp` : declared.number;
   const before = draft.ports.get(key);
-  const name = asked.name ?? "";
-  const protocol = asked.protocol ?? "";
+  const name = declared.name ?? "";
+  const protocol = declared.protocol ?? "";
   if (before === undefined) {
-    draft.ports.set(key, { port: asked.number, name, protocol, from: titleOf(from) });
+    draft.ports.set(key, { port: declared.number, name, protocol, from: titleOf(from) });
   } else if (!isSameProtocol(before.protocol, protocol)) {
     gathered.errors.push({
       document: titleOf(from),
       path: "spec",
-      reason: `declares port ${asked.number} of ${draft.host} as ${protocol || "undetected"}, and ${before.from} as ${before.protocol || "undetected"}: write the same protocol in both`,
+      reason: `declares port ${declared.number} of ${draft.host} as ${protocol || "undetected"}, and ${before.from} as ${before.protocol || "undetected"}: write the same protocol in both`,
       severity: "error",
     });
   } else if (before.name === "" && name !== "") {

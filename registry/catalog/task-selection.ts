@@ -3,7 +3,7 @@
 import type { TaskWorkloadSpec } from "../../agent/api/ironmesh/task-workload.ts";
 import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 
-type Wanted = { readonly [name: string]: string | undefined };
+type Selector = { readonly [name: string]: string | undefined };
 
 /** Mesos and Nomad have no fact in common, so a rule for one platform selects no task of the other. */
 export const selectsTask = (
@@ -11,8 +11,8 @@ export const selectsTask = (
   task: DiscoveredTask,
 ): boolean =>
   source === task.source &&
-  holds({ ...mesos, ...nomad }, task.facts) &&
-  holds(matchLabels, task.labels);
+  matches({ ...mesos, ...nomad }, task.facts) &&
+  matches(matchLabels, task.labels);
 
-const holds = (wanted: Wanted, given: Wanted): boolean =>
+const matches = (wanted: Selector, given: Selector): boolean =>
   Object.entries(wanted).every(([name, value]) => given[name] === value);

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { isIP } from "node:net";
 import {
-  allot,
+  allocateVirtualIps,
   REUSE_AFTER_MS,
   type Reservation,
   VIRTUAL_ADDRESSES_MAX,
@@ -10,7 +10,7 @@ import {
 } from "./virtual-addresses.ts";
 
 const indices = (before: readonly Reservation[], services: string[], nowMs = 0) => {
-  const allotment = allot(before, services, nowMs);
+  const allotment = allocateVirtualIps(before, services, nowMs);
   return allotment.ok ? Object.fromEntries(allotment.value.indexOf) : allotment.error;
 };
 
@@ -20,9 +20,9 @@ test("a service keeps its address while others come and go", () => {
 });
 
 test("a service that went is marked with the time and gets the same address when it comes back", () => {
-  const gone = allot([{ service: "a", index: 1 }], [], 5000);
+  const gone = allocateVirtualIps([{ service: "a", index: 1 }], [], 5000);
   expect(gone.ok && gone.value.changed).toEqual([{ service: "a", index: 1, freedAtMs: 5000 }]);
-  const back = allot([{ service: "a", index: 1, freedAtMs: 5000 }], ["a"], 6000);
+  const back = allocateVirtualIps([{ service: "a", index: 1, freedAtMs: 5000 }], ["a"], 6000);
   expect(back.ok && back.value.changed).toEqual([{ service: "a", index: 1 }]);
 });
 
@@ -34,7 +34,7 @@ test("an address is given to another service only after a day, even when all are
   full[6] = { service: "gone", index: 7, freedAtMs: 1000 };
   const others = full.filter((r) => r.service !== "gone").map((r) => r.service);
   expect(indices(full, [...others, "new"], REUSE_AFTER_MS)).toBe("exhausted");
-  const later = allot(full, [...others, "new"], REUSE_AFTER_MS + 1000);
+  const later = allocateVirtualIps(full, [...others, "new"], REUSE_AFTER_MS + 1000);
   expect(later.ok && later.value.indexOf.get("new")).toBe(7);
 });
 

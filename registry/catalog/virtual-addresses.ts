@@ -16,7 +16,7 @@ export interface Reservation {
   readonly source?: string;
 }
 
-export interface Allotment {
+export interface VirtualIpAllocation {
   readonly indexOf: ReadonlyMap<string, number>;
   /** What differs from before and must be stored with the change that caused it. */
   readonly changed: readonly Reservation[];
@@ -26,12 +26,12 @@ export const vip4Of = (index: number): string => `240.240.${index >> 8}.${index 
 export const vip6Of = (index: number): string => `2001:2::${index.toString(16)}`;
 
 /** Pure: the same reservations and services give the same answer. `sourceOf`: undefined for a declared service. */
-export function allot(
+export function allocateVirtualIps(
   before: readonly Reservation[],
   services: Iterable<string>,
   nowMs: number,
   sourceOf: (service: string) => string | undefined = () => undefined,
-): Result<Allotment, "exhausted"> {
+): Result<VirtualIpAllocation, "exhausted"> {
   const inUse = (service: string, index: number): Reservation => {
     const source = sourceOf(service);
     return source === undefined ? { service, index } : { service, index, source };
@@ -39,12 +39,13 @@ export function allot(
   const wanted = new Set(services);
   const indexOf = new Map<string, number>();
   const changed: Reservation[] = [];
-  for (const held of before) {
-    if (wanted.has(held.service)) {
-      indexOf.set(held.service, held.index);
-      if (held.freedAtMs !== undefined) changed.push(inUse(held.service, held.index));
-    } else if (held.freedAtMs === undefined) {
-      changed.push({ ...held, freedAtMs: nowMs });
+  for (const reservation of before) {
+    if (wanted.has(reservation.service)) {
+      indexOf.set(reservation.service, reservation.index);
+      if (reservation.freedAtMs !== undefined)
+        changed.push(inUse(reservation.service, reservation.index));
+    } else if (reservation.freedAtMs === undefined) {
+      changed.push({ ...reservation, freedAtMs: nowMs });
     }
   }
   const free = freeIndices(before, wanted, nowMs);

@@ -10,7 +10,8 @@ const VERSIONS_MAX = 1_000;
 const REMOVAL = /^remove host ([^\s:]+)(: away for )?/;
 
 /** The reason in the audit line of a removal for absence. */
-export const absenceReason = (awayMs: number): string => `away for ${Math.round(awayMs / 1_000)} s`;
+export const absenceReason = (absentMs: number): string =>
+  `away for ${Math.round(absentMs / 1_000)} s`;
 
 /** Names of connected hosts that `next` removes for absence, according to the audit. Never rejects. */
 export async function removedForAbsence(

@@ -10,17 +10,17 @@ import { isSameJson } from "../../agent/base/same-json.ts";
 import type { Catalog } from "../catalog/catalog.ts";
 import { withPendingStep } from "../model/adoption-steps.ts";
 import { withGroupMembers } from "../model/group-members.ts";
-import type { HostForms } from "../model/host-capabilities.ts";
+import type { HostCapabilities } from "../model/host-capabilities.ts";
 import { networkGateways } from "../model/network-gateways.ts";
 import { withSelectedHosts } from "../model/selected-hosts.ts";
 import { withTaskMembers } from "../model/task-members.ts";
-import { UnitBook } from "../model/units.ts";
+import { UnitBuilder } from "../model/units.ts";
 import type { MeshState } from "../store/store.ts";
-import type { Candidate } from "./check-compiles.ts";
+import type { Candidate } from "./compile-hosts.ts";
 
 export interface CandidatesDeps {
   readonly catalog: Catalog;
-  readonly forms: HostForms;
+  readonly forms: HostCapabilities;
   readonly clock: Clock;
 }
 
@@ -31,7 +31,7 @@ export const withAllWorkloads = (stored: MeshState) =>
 export class Candidates {
   readonly #settings: MeshSettings;
   readonly #deps: CandidatesDeps;
-  readonly #units: UnitBook;
+  readonly #units: UnitBuilder;
   /** The last candidate's documents that are not stored as they are, by refOf(). */
   #derived: ReadonlyMap<string, ResourceDocument> = new Map();
   #published: Candidate | undefined;
@@ -39,11 +39,11 @@ export class Candidates {
   constructor(settings: MeshSettings, deps: CandidatesDeps) {
     this.#settings = settings;
     this.#deps = deps;
-    this.#units = new UnitBook(deps.forms);
+    this.#units = new UnitBuilder(deps.forms);
   }
 
   /** The store holds this candidate's state. */
-  keep(candidate: Candidate): void {
+  markStored(candidate: Candidate): void {
     this.#published = candidate;
   }
 

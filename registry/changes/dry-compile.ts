@@ -1,4 +1,4 @@
-// Decides what a change breaks, and compiles as little as possible for that: a slice of the mesh where one exists (trial-slice.ts).
+// Decides what a change breaks, and compiles as little as possible for that: a slice of the mesh where one exists (dry-compile-slice.ts).
 // The number of shared counters is a property of the whole mesh. A whole trial measures it, and each slice adds its growth to that figure.
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -6,21 +6,21 @@ import type { Problem } from "../../agent/base/result.ts";
 import {
   type Candidate,
   COMPILED_HOSTS_MAX,
+  type DryCompileResult,
+  dryCompile,
   hostsToCompile,
   problemKey,
   SLOTS_MAX,
-  type Trial,
-  trialOf,
   WRITER_SLOTS_MAX,
-} from "./check-compiles.ts";
-import { type Slice, sliceOf } from "./trial-slice.ts";
+} from "./compile-hosts.ts";
+import { type Slice, sliceOf } from "./dry-compile-slice.ts";
 
 /** Up to this many units an operator's change is tried on the whole mesh, which is cheap there. */
 const SMALL_UNITS_MAX = 200;
 /** A whole trial includes this many of the hosts that need the most counters, so that the estimate cannot lose sight of them. */
 const HEAVY_HOSTS_MAX = 4;
 
-export interface TriedChange {
+export interface ProposedChange {
   readonly current: Candidate | undefined;
   readonly candidate: Candidate;
   readonly put: readonly ResourceDocument[];
@@ -28,7 +28,7 @@ export interface TriedChange {
   readonly isByWriter: boolean;
 }
 
-export interface Verdict {
+export interface ValidationResult {
   /** Problems of the documents that the change puts, and all others that are new. */
   readonly problems: readonly Problem[];
   /** Call it when the change is committed. */
@@ -44,22 +44,23 @@ interface Baseline {
   readonly weights: ReadonlyMap<string, number>;
 }
 
-export class ChangeTrials {
+export class DryCompiler {
   #baseline: Baseline | undefined;
 
-  async judge(change: TriedChange): Promise<Verdict> {
+  async validate(change: ProposedChange): Promise<ValidationResult> {
     const sample = hostsToCompile(change.candidate.state, [...change.put, ...change.removed]);
-    const tried = (await this.#trySlice(change, sample)) ?? (await this.#tryWhole(change, sample));
+    const compiled =
+      (await this.#compileSlice(change, sample)) ?? (await this.#compileWhole(change, sample));
     return {
-      problems: tried.problems,
+      problems: compiled.problems,
       adopt: () => {
-        this.#baseline = tried.baseline;
+        this.#baseline = compiled.baseline;
       },
     };
   }
 
   /** Undefined: only a whole trial can decide. */
-  async #trySlice(change: TriedChange, sample: readonly string[]) {
+  async #compileSlice(change: ProposedChange, sample: readonly string[]) {
     const { current, candidate, put, removed, isByWriter } = change;
     const last = this.#baseline;
     const { publication: after } = candidate;
@@ -78,8 +79,8 @@ export class ChangeTrials {
       hostsMax: COMPILED_HOSTS_MAX,
     });
     if (slice === undefined) return undefined;
-    const now = await trialOf(candidate, slice.hosts, slice);
-    const then = await trialOf(last.candidate, slice.hosts, slice);
+    const now = await dryCompile(candidate, slice.hosts, slice);
+    const then = await dryCompile(last.candidate, slice.hosts, slice);
     const weights = new Map(last.weights);
     let growth = 0;
     for (const [host, count] of now.slotCounts) {
@@ -90,26 +91,28 @@ export class ChangeTrials {
     const slotCount = last.slotCount + growth;
     // The estimate is not exact, so it decides only far from the limit.
     if (growth > 0 && slotCount > (isByWriter ? WRITER_SLOTS_MAX : SLOTS_MAX) / 2) return undefined;
-    const known = bases.size === 1 ? then : await trialBefore(change, now, slice.hosts, slice);
+    const known = bases.size === 1 ? then : await dryCompileBefore(change, now, slice.hosts, slice);
     const found = { ...now, problems: newProblems(now, known, put) };
     // Another document's warning may exist already outside of the slice. Only an operator's change shows warnings.
     const hasReader = put.length + removed.length > 0;
-    const elsewhere = hasReader ? await trialBefore(change, found, sample) : NO_TRIAL;
+    const elsewhere = hasReader ? await dryCompileBefore(change, found, sample) : EMPTY_RESULT;
     return {
       problems: newProblems(found, elsewhere, put),
       baseline: { candidate, slotCount, weights },
     };
   }
 
-  async #tryWhole(change: TriedChange, sample: readonly string[]) {
+  async #compileWhole(change: ProposedChange, sample: readonly string[]) {
     const { current, candidate, put, isByWriter } = change;
     const heavy = heaviest(this.#baseline?.weights ?? new Map()).map(([host]) => host);
     const hosts = [...new Set([...sample, ...heavy])];
-    const now = await trialOf(candidate, hosts);
+    const now = await dryCompile(candidate, hosts);
     const slotCount = mostSlots(now);
     const isGreedy = isByWriter && slotCount > WRITER_SLOTS_MAX;
     const before =
-      isGreedy && current ? await trialOf(current, hosts) : await trialBefore(change, now, hosts);
+      isGreedy && current
+        ? await dryCompile(current, hosts)
+        : await dryCompileBefore(change, now, hosts);
     const problems = newProblems(now, before, put);
     if (isGreedy && slotCount > mostSlots(before)) {
       const reason =
@@ -123,21 +126,25 @@ export class ChangeTrials {
   }
 }
 
-const NO_TRIAL: Trial = { problems: [], slotCounts: new Map() };
+const EMPTY_RESULT: DryCompileResult = { problems: [], slotCounts: new Map() };
 
 /** The trial of the mesh before the change, if a problem could be older than the change. */
-async function trialBefore(
-  { current, put }: TriedChange,
-  now: Trial,
+async function dryCompileBefore(
+  { current, put }: ProposedChange,
+  now: DryCompileResult,
   hosts: readonly string[],
   slice?: Slice,
-): Promise<Trial> {
+): Promise<DryCompileResult> {
   const titles = new Set(put.map(titleOf));
   const isNeeded = now.problems.some(({ document = "" }) => !titles.has(document));
-  return isNeeded && current !== undefined ? await trialOf(current, hosts, slice) : NO_TRIAL;
+  return isNeeded && current !== undefined ? await dryCompile(current, hosts, slice) : EMPTY_RESULT;
 }
 
-function newProblems(now: Trial, before: Trial, put: readonly ResourceDocument[]): Problem[] {
+function newProblems(
+  now: DryCompileResult,
+  before: DryCompileResult,
+  put: readonly ResourceDocument[],
+): Problem[] {
   const known = new Set(before.problems.map(problemKey));
   const titles = new Set(put.map(titleOf));
   return now.problems.filter(
@@ -145,7 +152,7 @@ function newProblems(now: Trial, before: Trial, put: readonly ResourceDocument[]
   );
 }
 
-const mostSlots = ({ slotCounts }: Trial): number => Math.max(0, ...slotCounts.values());
+const mostSlots = ({ slotCounts }: DryCompileResult): number => Math.max(0, ...slotCounts.values());
 
 const heaviest = (weights: ReadonlyMap<string, number>): [string, number][] =>
   [...weights].sort(([, a], [, b]) => b - a).slice(0, HEAVY_HOSTS_MAX);

@@ -18,11 +18,11 @@ const changing =
     return host && change(host);
   };
 
-export const removed = (name: string): ComputeHosts =>
+export const removeHost = (name: string): ComputeHosts =>
   changing(name, () => ({ putHosts: [], removeHosts: [name], what: [`remove host ${name}`] }));
 
 /** Removes every host for which `reasonOf` returns a reason, and writes that reason into the audit. */
-export const removedFor =
+export const removeHostsWhere =
   (reasonOf: (host: HostRecord) => string | undefined): ComputeHosts =>
   (hosts) => {
     const gone = hosts.flatMap((host) => {
@@ -34,7 +34,7 @@ export const removedFor =
   };
 
 /** Replaces the host's labels and removal time with the result of `compute`. */
-export const configured = (
+export const configureHost = (
   name: string,
   compute: (before: HostSettings) => HostSettings,
 ): ComputeHosts =>
@@ -59,7 +59,7 @@ const afterText = ({ removeAfterMs }: HostSettings): string =>
   removeAfterMs === undefined ? "never" : `${removeAfterMs / 1_000} s`;
 
 /** Where its workloads are reached from now on, unless an operator stated it. */
-export const moved = (name: string, address: string): ComputeHosts =>
+export const setHostAddress = (name: string, address: string): ComputeHosts =>
   changing(name, (host) => {
     if (host.areAddressesPinned) return NOTHING;
     const others = host.addresses.slice(1).filter((one) => one !== address);
@@ -68,10 +68,10 @@ export const moved = (name: string, address: string): ComputeHosts =>
   });
 
 /** Where it is called beside its first address, and what of that other programs have. */
-export const alsoAt = (
+export const setOtherAddresses = (
   name: string,
   others: readonly string[],
-  taken: readonly string[],
+  portConflicts: readonly string[],
 ): ComputeHosts =>
   changing(name, (host) => {
     const [first] = host.addresses;
@@ -81,15 +81,17 @@ export const alsoAt = (
       ...(addresses.join() === host.addresses.join()
         ? []
         : [`host ${name} is also at ${others.join(", ") || "no other"}`]),
-      ...(taken.join() === (host.taken ?? []).join()
+      ...(portConflicts.join() === (host.taken ?? []).join()
         ? []
-        : [`host ${name} has other programs at ${taken.join(", ") || "no declared port"}`]),
+        : [`host ${name} has other programs at ${portConflicts.join(", ") || "no declared port"}`]),
     ];
-    return what.length === 0 ? NOTHING : { putHosts: [{ ...host, addresses, taken }], what };
+    return what.length === 0
+      ? NOTHING
+      : { putHosts: [{ ...host, addresses, taken: portConflicts }], what };
   });
 
 /** Which of its workloads' apps are ready, of those with a probe. */
-export const readyWith = (name: string, ready: readonly string[]): ComputeHosts =>
+export const setReadyWorkloads = (name: string, ready: readonly string[]): ComputeHosts =>
   changing(name, (host) => {
     const before = host.ready ?? [];
     const what = [
@@ -104,18 +106,18 @@ export const readyWith = (name: string, ready: readonly string[]): ComputeHosts 
   });
 
 /** `compute` gets the service accounts that it holds. */
-export const granted = (
+export const setServiceAccounts = (
   name: string,
-  compute: (held: readonly string[]) => readonly string[],
+  compute: (current: readonly string[]) => readonly string[],
 ): ComputeHosts =>
   changing(name, (host) => {
-    const held = host.serviceAccounts;
-    const serviceAccounts = compute(held);
+    const current = host.serviceAccounts;
+    const serviceAccounts = compute(current);
     const what = [
       ...serviceAccounts
-        .filter((one) => !held.includes(one))
+        .filter((one) => !current.includes(one))
         .map((one) => `grant ${one} to host ${name}`),
-      ...held
+      ...current
         .filter((one) => !serviceAccounts.includes(one))
         .map((one) => `take ${one} from host ${name}`),
     ];
@@ -123,7 +125,7 @@ export const granted = (
   });
 
 /** With an expired certificate that was issued then. Older ones no longer count. */
-export const returned = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
+export const recordHostReturn = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
   changing(name, (host) => ({
     putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs ?? 0, issuedAtMs) }],
     what: [`host ${name} came back from ${from} with an expired certificate`],

@@ -5,8 +5,8 @@ import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Publication } from "../model/units.ts";
-import { hostsIn } from "./rule-words.ts";
-import { GUARDING, isGateway, isWide, ROUTING } from "./trial-slice.ts";
+import { isGateway, isWide, POLICY_KINDS, ROUTING_KINDS } from "./dry-compile-slice.ts";
+import { hostsIn } from "./rule-references.ts";
 
 interface Reach {
   readonly exportTo?: readonly string[];
@@ -15,8 +15,10 @@ interface Reach {
 }
 
 /** Returns a function that gives equal texts for hosts of the same outlook. */
-export function outlooksOf(publication: Publication): (host: string) => string {
-  const rules = publication.resources.filter(({ kind }) => ROUTING.has(kind) || kind === "Sidecar");
+export function serviceScopeKeys(publication: Publication): (host: string) => string {
+  const rules = publication.resources.filter(
+    ({ kind }) => ROUTING_KINDS.has(kind) || kind === "Sidecar",
+  );
   const special = new Set(rules.flatMap(viewersOf));
   const selecting = new Set(
     rules
@@ -58,10 +60,10 @@ function viewersOf(rule: ResourceDocument): readonly string[] {
 export const isLocal = (document: ResourceDocument): boolean =>
   document.kind === "ServiceEntry"
     ? isWide(document)
-    : !ROUTING.has(document.kind) && document.kind !== "Sidecar";
+    : !ROUTING_KINDS.has(document.kind) && document.kind !== "Sidecar";
 
 /** Whether the problem is one of a Workload or of its policies, and so does not come from the services that are left out. */
 export function isLocalProblem({ document = "" }: Problem): boolean {
   const [kind = ""] = document.split(" ", 1);
-  return kind === "Workload" || GUARDING.has(kind);
+  return kind === "Workload" || POLICY_KINDS.has(kind);
 }

@@ -12,7 +12,7 @@ const SEVERAL_HOSTS = "host/*";
 
 export interface HostReportsDeps<Outcome> {
   /** Runs the task when no other change is under way. */
-  inTurn(task: () => Promise<void>): Promise<void>;
+  serialize(task: () => Promise<void>): Promise<void>;
   commit(who: string, compute: ComputeHosts): Promise<Outcome>;
   readonly clock: Clock;
   /** Absent: no pauses, and only reports that wait for the same turn are gathered. */
@@ -36,13 +36,13 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
 
   /** Resolves with the outcome of the commit that holds the report. `compute` must not remove hosts. Rejects when the store is away. */
   add(who: string, compute: ComputeHosts): Promise<Outcome> {
-    const { inTurn, clock, timers } = this.#deps;
+    const { serialize, clock, timers } = this.#deps;
     const outcome = Promise.withResolvers<Outcome>();
     if (this.#waiting.push({ who, compute, outcome }) > 1) return outcome.promise;
-    const begin = (): void => void inTurn(() => this.#commitWaiting());
+    const enqueue = (): void => void serialize(() => this.#commitWaiting());
     const waitMs = this.#freeAtMs - clock.nowMs();
-    if (waitMs > 0 && timers !== undefined) timers.after(waitMs, begin);
-    else begin();
+    if (waitMs > 0 && timers !== undefined) timers.after(waitMs, enqueue);
+    else enqueue();
     return outcome.promise;
   }
 

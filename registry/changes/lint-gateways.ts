@@ -4,9 +4,9 @@ import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import {
   type GatewayServerSpec,
   type GatewaySpec,
+  isHttpProtocol,
   isHttps,
-  saysHttp,
-  saysTls,
+  isTlsProtocol,
 } from "../../agent/api/networking/gateway.ts";
 import type { VirtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
 import { kindOf, readKubernetesGateway, titleOf } from "../../agent/api/resource.ts";
@@ -15,39 +15,39 @@ import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
 import { serves, withServers } from "../../agent/policy/compile/routes/listeners.ts";
-import { nameAt } from "../../agent/policy/compile/routes/routes.ts";
-import { meshHost, wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import { qualifiedGateway } from "../../agent/policy/compile/routes/routes.ts";
+import { meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
 
 const MESH = "mesh";
-const placeOf = ({ metadata }: ResourceDocument): string =>
+const qualifiedNameOf = ({ metadata }: ResourceDocument): string =>
   `${metadata.namespace}/${metadata.name}`;
 
 /** A VirtualService for a Gateway that is missing, or that has other hosts, gets no request there. */
-export function doubtsAboutGateways(
+export function lintGatewayBindings(
   document: ResourceDocument,
   all: readonly ResourceDocument[],
 ): Problem[] {
   if (document.kind !== "VirtualService") return [];
   const { gateways = [], hosts = [] } = document.spec as VirtualServiceSpec;
-  const names = gateways.map((one) => nameAt(one, document.metadata.namespace));
+  const names = gateways.map((one) => qualifiedGateway(one, document.metadata.namespace));
   const known = all.filter((one) => kindOf(one) === "Gateway");
-  const tell = (path: string, reason: string): Problem => ({
+  const warn = (path: string, reason: string): Problem => ({
     ...{ document: titleOf(document), path, reason },
     severity: "warning",
   });
   const missing = names.flatMap((name, i) => {
-    if (name === MESH || known.some((one) => placeOf(one) === name)) return [];
-    const meant = suggest(name, known.map(placeOf));
+    if (name === MESH || known.some((one) => qualifiedNameOf(one) === name)) return [];
+    const meant = suggest(name, known.map(qualifiedNameOf));
     const advice = meant === undefined ? "" : `: did you mean \`${meant}\`?`;
-    return tell(`spec.gateways[${i}]`, `is ${name}, and there is no such Gateway${advice}`);
+    return warn(`spec.gateways[${i}]`, `is ${name}, and there is no such Gateway${advice}`);
   });
   // A host may be for callers within the mesh alone.
   if (missing.length > 0 || names.length === 0 || names.includes(MESH)) return missing;
-  const named = known.filter((one) => names.includes(placeOf(one)));
+  const named = known.filter((one) => names.includes(qualifiedNameOf(one)));
   const offered = named.flatMap((one) => hostsFor(document.metadata.namespace, one));
   const wanted = new Set(named.flatMap(({ spec }) => (spec as GatewaySpec).servers.map(rulesFor)));
   const idle = RULES.filter((kind) => hasRules(document, kind) && !wanted.has(kind)).map((kind) =>
-    tell(
+    warn(
       `spec.${kind}`,
       `leads no client of ${names.join(", ")}: the servers there follow ${[...wanted].map((one) => `\`${one}\``).join(" and ")} rules`,
     ),
@@ -55,7 +55,7 @@ export function doubtsAboutGateways(
   const unknown = hosts.flatMap((host, i) =>
     isOffered(host.toLowerCase(), document.metadata.namespace, offered)
       ? []
-      : tell(
+      : warn(
           `spec.hosts[${i}]`,
           `is ${host}, which clients cannot ask ${names.join(", ")} for: ${offered.length === 0 ? `no server there is for namespace ${document.metadata.namespace}` : `the hosts there are ${[...new Set(offered)].join(", ")}`}`,
         ),
@@ -69,8 +69,8 @@ const hasRules = ({ spec }: ResourceDocument, kind: (typeof RULES)[number]): boo
 
 /** Which rules of a VirtualService lead the server's clients: what passes on unread has nothing but a server name. */
 function rulesFor({ port: { protocol }, tls }: GatewayServerSpec): (typeof RULES)[number] {
-  if (saysHttp(protocol)) return "http";
-  if (!saysTls(protocol)) return "tcp";
+  if (isHttpProtocol(protocol)) return "http";
+  if (!isTlsProtocol(protocol)) return "tcp";
   if ((tls?.mode ?? "PASSTHROUGH").endsWith("PASSTHROUGH")) return "tls";
   return isHttps(protocol) ? "http" : "tcp";
 }
@@ -86,28 +86,28 @@ const hostsFor = (namespace: string, { metadata, spec }: ResourceDocument): stri
 
 const isOffered = (host: string, namespace: string, offered: readonly string[]): boolean =>
   (host.includes(".") ? [host] : [host, meshHost(host, namespace)]).some((name) =>
-    offered.some((one) => one === name || wildcardHolds(one, name) || wildcardHolds(name, one)),
+    offered.some((one) => one === name || wildcardMatches(one, name) || wildcardMatches(name, one)),
   );
 
 /** A Gateway of the Gateway API takes any host at the edge, unless labels say otherwise. */
-export function doubtsAboutListeners(
+export function lintListeners(
   document: ResourceDocument,
   workloads: readonly ResourceDocument[],
 ): Problem[] {
   if (kindOf(document) !== "KubernetesGateway") return [];
-  const edges = workloads
+  const gateways = workloads
     .filter(({ spec }) => (spec as WorkloadSpec).process?.agent === true)
     .map(({ metadata, spec }) => ({ labels: {}, ...metadata, spec: spec as WorkloadSpec }));
   const { metadata } = document;
-  const spec = withServers({ ...metadata, spec: readKubernetesGateway(document) }, edges);
-  if (edges.some((edge) => serves(edge, { ...metadata, spec }))) return [];
-  const isLost = edges.length > 0 && spec.servers?.length === 0;
-  const reason = `is served by no host: ${isLost ? NO_SERVICE : edges.length === 0 ? NO_EDGE : OTHER_LABELS}`;
+  const spec = withServers({ ...metadata, spec: readKubernetesGateway(document) }, gateways);
+  if (gateways.some((gateway) => serves(gateway, { ...metadata, spec }))) return [];
+  const isLost = gateways.length > 0 && spec.servers?.length === 0;
+  const reason = `is served by no host: ${isLost ? NO_SERVICE : gateways.length === 0 ? NO_GATEWAY_WORKLOAD : OTHER_LABELS}`;
   const path = isLost ? "spec.addresses" : "spec.listeners";
   return [{ document: titleOf(document), path, reason, severity: "warning" }];
 }
 
-const NO_EDGE = "no Workload has `process: {agent: true}`";
+const NO_GATEWAY_WORKLOAD = "no Workload has `process: {agent: true}`";
 const NO_SERVICE =
   "no Workload with `process: {agent: true}` has such a service: list it in its `services`";
 const OTHER_LABELS = "the labels of the Workloads with `process: {agent: true}` say so";

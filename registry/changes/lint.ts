@@ -11,31 +11,31 @@ import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import { accountOfGroup } from "../model/group-members.ts";
-import type { Candidate } from "./check-compiles.ts";
-import { doubtsAboutGateways, doubtsAboutListeners } from "./lint-gateways.ts";
+import type { Candidate } from "./compile-hosts.ts";
+import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 
-const LABELS_SHOWN_MAX = 5;
+const LABELS_LISTED_MAX = 5;
 
 /** `titles`: the resources that somebody applies; `candidate`: the mesh with them. */
-export function doubtsAbout(
+export function lint(
   titles: readonly string[],
   { catalog, state }: Pick<Candidate, "catalog" | "state">,
 ): Problem[] {
   if (titles.length === 0) return [];
-  const asked = new Set(titles);
+  const applied = new Set(titles);
   const all = state.resources.map(({ document }) => document);
   const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
   return [
-    ...catalog.warnings.filter(({ document = "" }) => asked.has(document)),
+    ...catalog.warnings.filter(({ document = "" }) => applied.has(document)),
     ...all.flatMap((one) =>
-      asked.has(titleOf(one))
+      applied.has(titleOf(one))
         ? [
             ...unmatchedSelector(one, workloads),
             ...unknownTargets(one, all),
-            ...doubtsAboutGateways(one, all),
-            ...doubtsAboutListeners(one, workloads),
+            ...lintGatewayBindings(one, all),
+            ...lintListeners(one, workloads),
             ...memberless(one, workloads),
           ]
         : [],
@@ -64,7 +64,7 @@ function unmatchedSelector(
     .filter(({ spec }) => !isGateway || (spec as WorkloadSpec).process?.agent === true)
     .filter(({ metadata }) => isEverywhere || metadata.namespace === namespace)
     .map(labelsOf);
-  if (labels.some((given) => labelsHold(wanted, given))) return [];
+  if (labels.some((given) => labelsMatch(wanted, given))) return [];
   const where = isEverywhere ? "" : ` of namespace ${namespace}`;
   const without = WITHOUT[document.kind] ?? "holds for nobody";
   const what = isGateway ? "Workload with `process: {agent: true}`" : "Workload";
@@ -172,8 +172,8 @@ function advice(wanted: Labels, labels: readonly Labels[]): string {
   const unknown = pairsOf(wanted).filter((pair) => !known.includes(pair));
   const meant = unknown.flatMap((pair) => suggest(pair, known) ?? []);
   if (meant.length > 0) return `did you mean \`${meant.join(", ")}\`?`;
-  const more = known.length > LABELS_SHOWN_MAX ? " and others" : "";
-  return `labels there are ${known.slice(0, LABELS_SHOWN_MAX).join(", ")}${more}`;
+  const more = known.length > LABELS_LISTED_MAX ? " and others" : "";
+  return `labels there are ${known.slice(0, LABELS_LISTED_MAX).join(", ")}${more}`;
 }
 
 const pairsOf = (labels: Labels): string[] =>

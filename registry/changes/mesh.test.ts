@@ -68,7 +68,7 @@ const workload = (name: string, hosts: readonly string[], namespace = "default")
     services: [{ name, ports: [{ port: 80, protocol: "HTTP" }] }],
   },
 });
-const allowNobody = (name: string, namespace: string) => ({
+const denyAll = (name: string, namespace: string) => ({
   apiVersion: "security.istio.io/v1",
   kind: "AuthorizationPolicy",
   metadata: { name, namespace },
@@ -128,7 +128,7 @@ test("a policy for a service that no Workload backs is accepted with a warning",
     const spec = { targetRefs: [{ kind, group, name }] };
     const applied = await apply([
       workload("reviews", ["vm-1"]),
-      { ...allowNobody("p", namespace), spec },
+      { ...denyAll("p", namespace), spec },
     ]);
     const warnings = applied.ok ? applied.value.warnings : [];
     return warnings.filter(({ path }) => path.includes("targetRefs")).map(({ reason }) => reason);
@@ -152,7 +152,7 @@ test("a policy for a Gateway that is not there, or for a class outside the root 
   };
   const reasons = async (kind: string, name: string, namespace: string) => {
     const spec = { targetRefs: [{ kind, group, name }] };
-    const applied = await apply([public_, { ...allowNobody("p", namespace), spec }]);
+    const applied = await apply([public_, { ...denyAll("p", namespace), spec }]);
     const warnings = applied.ok ? applied.value.warnings : [];
     return warnings.filter(({ path }) => path.includes("targetRefs")).map(({ reason }) => reason);
   };
@@ -225,13 +225,13 @@ test("rules for a host that their Gateway does not have are accepted with a warn
       reason.includes("clients cannot ask") ? `${path} ${reason}` : [],
     );
   };
-  const told = (i: number, host: string, why: string) =>
+  const warning = (i: number, host: string, why: string) =>
     `spec.hosts[${i}] is ${host}, which clients cannot ask default/public for: ${why}`;
   expect(await reasons(["*.example.com"], ["a.example.com", "*", "b.example.org"])).toEqual([
-    told(2, "b.example.org", "the hosts there are *.example.com"),
+    warning(2, "b.example.org", "the hosts there are *.example.com"),
   ]);
   expect(await reasons(["other/*"], ["a.example.com"])).toEqual([
-    told(0, "a.example.com", "no server there is for namespace default"),
+    warning(0, "a.example.com", "no server there is for namespace default"),
   ]);
   expect(await reasons(["./shop.example.com"], ["*.example.com"])).toEqual([]);
   const within = { gateways: ["public", "mesh"] };
@@ -246,7 +246,7 @@ test("rules of a kind that their Gateway's servers do not follow are accepted wi
     tls: [{ match: [{ sniHosts: ["a.example.com"] }], route }],
     tcp: [{ route }],
   };
-  const followed = async (protocol: string, mode?: string): Promise<string[]> => {
+  const kindsUsed = async (protocol: string, mode?: string): Promise<string[]> => {
     const port = { number: 8443, name: "a", protocol };
     const certificate = mode === "SIMPLE" ? { credentialName: "a" } : {};
     const server = { port, hosts: ["*"], ...(mode && { tls: { mode, ...certificate } }) };
@@ -259,11 +259,11 @@ test("rules of a kind that their Gateway's servers do not follow are accepted wi
     const idle = warnings.filter(({ reason }) => reason.startsWith("leads no client"));
     return Object.keys(rules).filter((kind) => !idle.some(({ path }) => path === `spec.${kind}`));
   };
-  expect(await followed("HTTP")).toEqual(["http"]);
-  expect(await followed("HTTPS", "SIMPLE")).toEqual(["http"]);
-  expect(await followed("HTTPS", "PASSTHROUGH")).toEqual(["tls"]);
-  expect(await followed("TLS", "SIMPLE")).toEqual(["tcp"]);
-  expect(await followed("TCP")).toEqual(["tcp"]);
+  expect(await kindsUsed("HTTP")).toEqual(["http"]);
+  expect(await kindsUsed("HTTPS", "SIMPLE")).toEqual(["http"]);
+  expect(await kindsUsed("HTTPS", "PASSTHROUGH")).toEqual(["tls"]);
+  expect(await kindsUsed("TLS", "SIMPLE")).toEqual(["tcp"]);
+  expect(await kindsUsed("TCP")).toEqual(["tcp"]);
 });
 
 test("a Gateway of the Gateway API that no host serves, and an HTTPRoute for none, are told when they are applied", async () => {
@@ -316,7 +316,7 @@ test("a Gateway of the Gateway API that no host serves, and an HTTPRoute for non
 test("a selector that matches no Workload is accepted with a warning that names the nearest labels", async () => {
   const labelled = workload("reviews", ["vm-1"]);
   const selecting = (app: string, namespace = "default") => ({
-    ...allowNobody("p", namespace),
+    ...denyAll("p", namespace),
     spec: { selector: { matchLabels: { app } } },
   });
   const reasons = async (...documents: readonly object[]) => {
@@ -350,9 +350,9 @@ test("a host is sent its own workloads and the policies of their namespaces, and
   const applied = await apply([
     workload("web", ["a"]),
     workload("cart", ["b"], "shop"),
-    allowNobody("default-policy", "default"),
-    allowNobody("shop-policy", "shop"),
-    allowNobody("mesh-policy", "istio-system"),
+    denyAll("default-policy", "default"),
+    denyAll("shop-policy", "shop"),
+    denyAll("mesh-policy", "istio-system"),
   ]);
   expect(applied.ok).toBe(true);
   expect(namesFor("a").sort()).toEqual([

@@ -16,7 +16,7 @@ import type { Catalog } from "../catalog/catalog.ts";
 import { laterUndo, undoForEdit } from "../model/adoption-steps.ts";
 import { editLines } from "../model/edit-lines.ts";
 import { type EditCheck, editsOf, refusedEdits, storedAs } from "../model/edits.ts";
-import { isRollout, type Steer, withStatuses } from "../model/rollout-steps.ts";
+import { isRollout, type RolloutUpdate, withStatuses } from "../model/rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
 import type { Hub } from "../push/hub.ts";
 import { withRows } from "../store/sorted-rows.ts";
@@ -36,15 +36,15 @@ import type {
 import { keyOf, keyText } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
 import { Candidates, withAllWorkloads } from "./candidates.ts";
-import type { Candidate } from "./check-compiles.ts";
+import type { Candidate } from "./compile-hosts.ts";
 import { withCreationTimes } from "./creation-times.ts";
 import { afterDiscovered, linesOfDiscovered } from "./discovered-change.ts";
-import { ChangeTrials } from "./dry-compile.ts";
-import { type ComputeHosts, moved, removed } from "./host-changes.ts";
+import { DryCompiler } from "./dry-compile.ts";
+import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
-import { doubtsAbout } from "./lint.ts";
-import { type KeptChange, type Sealing, sealEdits, standingOf } from "./undo-log.ts";
-import { objectionsTo } from "./version-skew.ts";
+import { lint } from "./lint.ts";
+import { type RecordedChange, type Sealing, sealEdits, undoStatus } from "./undo-log.ts";
+import { versionSkewProblems } from "./version-skew.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
 const CONFLICT_RETRIES_MAX = 32;
@@ -77,7 +77,7 @@ export interface ApplyRequest {
    *  confirms no guess. It needs a dry run, or a `check` that refuses the MeshConfig. */
   readonly ignoresProviderHeaders?: boolean;
   /** The change that this one undoes. `documents` are then its earlier resources. */
-  readonly undoes?: KeptChange | undefined;
+  readonly undoes?: RecordedChange | undefined;
 }
 
 interface Change extends Partial<DiscoveredChange> {
@@ -106,18 +106,18 @@ export class Mesh {
   readonly settings: MeshSettings;
   readonly #deps: MeshDeps;
   readonly #candidates: Candidates;
-  readonly #trials = new ChangeTrials();
+  readonly #dryCompiler = new DryCompiler();
   readonly #reports: HostReports<Result<ApplyResponse, Refusal>>;
-  #turn: Promise<unknown> = Promise.resolve();
+  #serial: Promise<unknown> = Promise.resolve();
   #yieldUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
     this.settings = config.settings;
     this.#deps = deps;
-    this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.forms });
+    this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.capabilities });
     this.#reports = new HostReports({
       ...deps,
-      inTurn: (task) => this.#oneAtATime(task),
+      serialize: (task) => this.#oneAtATime(task),
       commit: (who, compute) => this.#changeHosts(who, compute),
     });
   }
@@ -164,18 +164,18 @@ export class Mesh {
         // Warnings may quote the earlier resources of an undo, so its dry run needs the role too.
         if (refused.length > 0 && (!request.isDryRun || request.undoes))
           return err({ code: "forbidden", problems: refused });
-        const objections = objectionsTo(
+        const skewProblems = versionSkewProblems(
           put.map(asSentToAgents),
           this.#deps.hub,
           request.isForced === true,
         );
-        if (objections.some(({ severity }) => severity === "error"))
-          return err({ code: "agents_cannot_run", problems: objections });
+        if (skewProblems.some(({ severity }) => severity === "error"))
+          return err({ code: "agents_cannot_run", problems: skewProblems });
         const what = [...lines, ...editLines(edits)];
         const titles = documents.map(titleOf);
         const change = { put, remove, putHosts: [], what };
         const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
-        const all = [...problems, ...warned, ...objections];
+        const all = [...problems, ...warned, ...skewProblems];
         return ok({
           change,
           results,
@@ -190,9 +190,9 @@ export class Mesh {
   /** All that is wrong or doubtful with the documents, were they added to the mesh as it is. */
   async validate(
     documents: readonly unknown[],
-    asker: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
+    options: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
   ): Promise<readonly Problem[]> {
-    const checked = await this.apply({ ...asker, documents, who: "", isDryRun: true });
+    const checked = await this.apply({ ...options, documents, who: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;
   }
 
@@ -215,10 +215,10 @@ export class Mesh {
   }
 
   /** Moves a Rollout on. `compute` sees it as it is stored at that moment; undefined: it stays as it is. */
-  steer(
+  updateRollout(
     name: string,
     who: string,
-    compute: Steer,
+    compute: RolloutUpdate,
     check?: EditCheck,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#oneAtATime(() =>
@@ -302,7 +302,7 @@ export class Mesh {
   /** It is a member no more: its grant, its endpoints and its session end, and its name is free. Certificates that it holds are good
    *  at other hosts until they expire. */
   removeHost(name: string, who: string): Promise<Result<ApplyResponse, Refusal>> {
-    return this.changeHosts(who, removed(name));
+    return this.changeHosts(who, removeHost(name));
   }
 
   /** Rejects when the store is away. */
@@ -311,7 +311,7 @@ export class Mesh {
       const isThere = (await this.#deps.store.host(name))?.addresses[0] === address;
       if (isThere)
         await this.#publishStored(); // its answer was lost
-      else await this.#changeHosts(`host/${name}`, moved(name, address));
+      else await this.#changeHosts(`host/${name}`, setHostAddress(name, address));
     });
   }
 
@@ -414,13 +414,13 @@ export class Mesh {
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.what.length === 0;
     const current = this.#candidates.ofStored(state);
-    const stored = isEmpty ? state : after(state, change);
+    const stored = isEmpty ? state : stateAfter(state, change);
     const made = isEmpty ? current : this.#candidates.make(stored);
     if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
     const { value: candidate } = made;
     const verdict = isEmpty
       ? { problems: [], adopt() {} }
-      : await this.#trials.judge({
+      : await this.#dryCompiler.validate({
           current: current.ok ? current.value : undefined,
           candidate,
           put: change.put,
@@ -436,7 +436,7 @@ export class Mesh {
     if (broken.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems: [...problems, ...broken] });
     }
-    const warnings = [...problems, ...doubtsAbout(titles, candidate), ...broken];
+    const warnings = [...problems, ...lint(titles, candidate), ...broken];
     return ok({ candidate, warnings, adopt: verdict.adopt });
   }
 
@@ -456,13 +456,13 @@ export class Mesh {
 
   async #publish(candidate: Candidate): Promise<void> {
     const { publication } = candidate;
-    this.#candidates.keep(candidate);
+    this.#candidates.markStored(candidate);
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
   }
 
   #oneAtATime<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(task);
-    this.#turn = done.then(
+    const done = this.#serial.then(task);
+    this.#serial = done.then(
       () => undefined,
       () => undefined, // Its caller is told; the next change does not depend on it.
     );
@@ -488,8 +488,8 @@ const storable = ({ isUnaudited, ...change }: Change) => ({
 });
 
 /** What an undo adds to an apply: the earlier resources by refOf(), those to delete, and a line for the audit. */
-function undoPlan(undone: KeptChange | undefined, state: MeshState) {
-  const { pending = [], conflicts = [] } = undone ? standingOf(undone.edits, state) : {};
+function undoPlan(undone: RecordedChange | undefined, state: MeshState) {
+  const { pending = [], conflicts = [] } = undone ? undoStatus(undone.edits, state) : {};
   if (conflicts.length > 0) return err<Refusal>({ code: "changed_since", problems: conflicts });
   return ok({
     earlier: pending.flatMap(({ before }) => (before ? [[refOf(before), before] as const] : [])),
@@ -524,9 +524,9 @@ export function checkDocuments(values: readonly unknown[]): {
     const ref = refOf(checked.resource);
     if (documents.has(ref)) {
       const document = titleOf(checked.resource);
-      const place = `document ${i + 1}`;
+      const location = `document ${i + 1}`;
       const reason = "stands twice in this apply: keep one";
-      problems.push({ document, place, path: "metadata.name", reason, severity: "error" });
+      problems.push({ document, location, path: "metadata.name", reason, severity: "error" });
     }
     documents.set(ref, checked.resource);
   }
@@ -548,7 +548,7 @@ function withStepUndone(state: MeshState, computed: Computed, who: string): Comp
 }
 
 /** The state as it will be once the change is committed. */
-function after(state: MeshState, change: Change): MeshState {
+function stateAfter(state: MeshState, change: Change): MeshState {
   const version = state.version + 1;
   const put = change.put.map((document) => ({ document, revision: version }));
   const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));

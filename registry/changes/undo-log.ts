@@ -20,7 +20,7 @@ export interface Sealing {
   open(name: string, sealed: string): string | undefined;
 }
 
-export interface KeptChange {
+export interface RecordedChange {
   /** `VERSION-CHECK`. The check keeps a copied command from undoing the same version of another mesh, or of a restored store. */
   readonly id: string;
   readonly version: number;
@@ -62,7 +62,7 @@ export async function readChange(
     store,
     vault,
   }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly vault: Sealing },
-): Promise<KeptChange | undefined> {
+): Promise<RecordedChange | undefined> {
   const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
   const [first] = records;
   if (first?.version !== version) return undefined;
@@ -82,7 +82,7 @@ export async function readChange(
 
 /** Compares a change with the stored resources. `pending`: the edits that are still in effect. `conflicts`: resources that are neither
  *  as the change found them nor as it left them. An undo would discard those later changes. */
-export function standingOf(
+export function undoStatus(
   edits: readonly Edit[],
   { resources }: Pick<MeshState, "resources">,
 ): { readonly pending: readonly Edit[]; readonly conflicts: readonly Problem[] } {
@@ -105,13 +105,13 @@ export function standingOf(
 /** True if an undo would show this writer a secret of the past: every role can read a restored resource, and none can read its history.
  *  It ignores the stored resources, so that the answer confirms no guess. */
 export function revealsSecrets(
-  { edits, records }: KeptChange,
+  { edits, records }: RecordedChange,
   who: string,
   nowMs: number,
 ): boolean {
   if (records.every((one) => one.who === who && nowMs - one.atMs < OWN_SECRETS_MS)) return false;
   return edits.some(({ before, after }) => {
-    const kept = new Set(secretsOf([after?.metadata, after?.spec]));
-    return secretsOf([before?.metadata, before?.spec]).some((secret) => !kept.has(secret));
+    const remaining = new Set(secretsOf([after?.metadata, after?.spec]));
+    return secretsOf([before?.metadata, before?.spec]).some((secret) => !remaining.has(secret));
   });
 }

@@ -5,11 +5,11 @@ import type { Problem } from "../../agent/base/result.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import type { Hub } from "../push/hub.ts";
 
-const HOSTS_SHOWN_MAX = 10;
-const CLOSED = "they refuse more than the resource says until they are upgraded";
+const HOSTS_LISTED_MAX = 10;
+const FAIL_CLOSED = "they refuse more than the resource says until they are upgraded";
 
 /** `isForced`: told as warnings, with what those hosts are sent. */
-export const objectionsTo = (
+export const versionSkewProblems = (
   documents: readonly ResourceDocument[],
   hub: Hub,
   isForced: boolean,
@@ -30,18 +30,18 @@ export const objectionsTo = (
             problem(
               "kind",
               `the agents of ${named(without)} say that they cannot run ${kind}`,
-              ENFORCED_BY_ALL.includes(kind) ? "they are sent it all the same" : CLOSED,
+              ENFORCED_BY_ALL.includes(kind) ? "they are sent it all the same" : FAIL_CLOSED,
             ),
           ]),
       ...hub
         .hostsThatCannotEnforce(document)
         .map(([path, hosts]) =>
-          problem(path, `cannot be enforced by the agents of ${named(hosts)}`, CLOSED),
+          problem(path, `cannot be enforced by the agents of ${named(hosts)}`, FAIL_CLOSED),
         ),
     ];
   });
 
 const named = (hosts: readonly string[]): string => {
-  const more = hosts.length - HOSTS_SHOWN_MAX;
-  return `${hosts.slice(0, HOSTS_SHOWN_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+  const more = hosts.length - HOSTS_LISTED_MAX;
+  return `${hosts.slice(0, HOSTS_LISTED_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
 };

@@ -45,13 +45,13 @@ export interface CheckRegistration {
   readonly output: string;
 }
 
-const words = z.record(z.string(), z.string()).nullish();
+const metaShape = z.record(z.string(), z.string()).nullish();
 const serviceShape = z.object({
   ID: z.string(),
   Address: z.string(),
   Port: z.number(),
   Tags: z.array(z.string()).nullish(),
-  Meta: words,
+  Meta: metaShape,
   Weights: z.object({ Passing: z.number(), Warning: z.number() }).nullish(),
 });
 const instanceShape = z.object({
@@ -59,7 +59,7 @@ const instanceShape = z.object({
   Service: serviceShape,
   Checks: z.array(z.object({ Status: z.string() })),
 });
-const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: words }));
+const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: metaShape }));
 const nodeServicesShape = z
   .object({
     Services: z.record(z.string(), serviceShape.extend({ Service: z.string() })),
@@ -86,13 +86,13 @@ export class ConsulCatalogApi {
   }
 
   async instances(service: string): Promise<readonly Instance[]> {
-    const answer = await this.#query(
+    const response = await this.#query(
       `read service ${service}`,
       (consul) => consul.health.service.bind(consul.health) as unknown as Call,
       { service },
       (body) => this.#parse(z.array(instanceShape), body).map(instanceOf),
     );
-    return answer.value;
+    return response.value;
   }
 
   /** Answers when the state of any check changed. */
@@ -120,13 +120,13 @@ export class ConsulCatalogApi {
 
   /** `filter`: an expression of https://developer.hashicorp.com/consul/api-docs/features/filtering. */
   async nodes(filter?: string): Promise<readonly NodeRegistration[]> {
-    const answer = await this.#query(
+    const response = await this.#query(
       "list nodes",
       (consul) => consul.catalog.node.list.bind(consul.catalog.node) as unknown as Call,
       filter === undefined ? {} : { filter },
       (body) => this.#parse(nodeShape, body),
     );
-    return answer.value.map(({ Node, Address, Meta }) => ({
+    return response.value.map(({ Node, Address, Meta }) => ({
       node: Node,
       address: Address,
       nodeMeta: Meta ?? {},
@@ -135,23 +135,23 @@ export class ConsulCatalogApi {
 
   /** The status of this check, by node. */
   async statusesOf(checkId: string): Promise<ReadonlyMap<string, string>> {
-    const answer = await this.#query(
+    const response = await this.#query(
       "read checks",
       (consul) => consul.health.state.bind(consul.health) as unknown as Call,
       { state: "any", filter: `CheckID == ${JSON.stringify(checkId)}` },
       (body) => this.#parse(checksShape, body),
     );
-    return new Map(answer.value.map(({ Node, Status }) => [Node, Status]));
+    return new Map(response.value.map(({ Node, Status }) => [Node, Status]));
   }
 
   async servicesOn(node: string): Promise<readonly ServiceRegistration[]> {
-    const answer = await this.#query(
+    const response = await this.#query(
       `read node ${node}`,
       (consul) => consul.catalog.node.services.bind(consul.catalog.node) as unknown as Call,
       { node },
       (body) => Object.values(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
     );
-    return answer.value.map(({ ID, Service, Address, Port, Tags, Meta }) => ({
+    return response.value.map(({ ID, Service, Address, Port, Tags, Meta }) => ({
       ...{ id: ID, service: Service, address: Address, port: Port },
       ...{ tags: Tags ?? [], meta: Meta ?? {} },
     }));
@@ -163,7 +163,7 @@ export class ConsulCatalogApi {
     what: { readonly service?: ServiceRegistration; readonly check?: CheckRegistration },
   ): Promise<void> {
     const { service, check } = what;
-    await this.#client.order(
+    await this.#client.execute(
       "register in the catalog",
       (consul) => consul.catalog.register.bind(consul.catalog) as unknown as Call,
       {
@@ -178,7 +178,7 @@ export class ConsulCatalogApi {
 
   /** Without a service: the node with all it has. */
   async deregister(node: string, serviceId?: string): Promise<void> {
-    await this.#client.order(
+    await this.#client.execute(
       "deregister from the catalog",
       (consul) => consul.catalog.deregister.bind(consul.catalog) as unknown as Call,
       { node, ...(serviceId === undefined ? {} : { serviceid: serviceId }) },

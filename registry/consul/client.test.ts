@@ -10,19 +10,19 @@ const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
 let consul: TestConsul;
 let rootPem: string;
 /** Of an authority that vouches for nothing here. */
-let strangerPem: string;
+let otherRootPem: string;
 
 beforeAll(async () => {
-  const asked = { trustDomain: "consul.test", nowMs: Date.now(), lifetimeMs: 3_600_000 };
-  const root = await createRoot(asked);
+  const params = { trustDomain: "consul.test", nowMs: Date.now(), lifetimeMs: 3_600_000 };
+  const root = await createRoot(params);
   rootPem = root.certificatePem;
-  strangerPem = (await createRoot(asked)).certificatePem;
+  otherRootPem = (await createRoot(params)).certificatePem;
   const { csrPem, keyPem } = await createCsr("spiffe://consul.test/ns/a/sa/consul");
   const csr = await readCsr(csrPem);
   if (!csr.ok) throw new Error(csr.error);
   const { identity, publicKey } = csr.value;
   const names = { dns: ["localhost"], ips: ["127.0.0.1"] };
-  const leaf = await issueCertificate(root, { identity, publicKey, ...names, ...asked });
+  const leaf = await issueCertificate(root, { identity, publicKey, ...names, ...params });
   const [certificate, key] = [join(directory, "crt"), join(directory, "key")];
   writeFileSync(certificate, leaf);
   writeFileSync(key, keyPem, { mode: 0o600 });
@@ -46,27 +46,27 @@ const failureOf = async (work: Promise<unknown>): Promise<ConsulFailure> => {
 test("https is verified: our root is believed, another is not, and nothing is sent to what is not believed", async () => {
   const token = consul.managementToken;
   const url = consul.httpsUrl;
-  const believed = new ConsulClient({ url, token, caPem: rootPem });
-  await believed.putKey("tls/a", "1");
-  expect((await believed.getKey("tls/a")).value?.value).toBe("1");
-  for (const caPem of [strangerPem, undefined]) {
-    const doubting = new ConsulClient({ url, token, caPem });
-    const failure = await failureOf(doubting.putKey("tls/b", "1"));
+  const trusting = new ConsulClient({ url, token, caPem: rootPem });
+  await trusting.putKey("tls/a", "1");
+  expect((await trusting.getKey("tls/a")).value?.value).toBe("1");
+  for (const caPem of [otherRootPem, undefined]) {
+    const distrusting = new ConsulClient({ url, token, caPem });
+    const failure = await failureOf(distrusting.putKey("tls/b", "1"));
     expect(failure.is).toBe("unreachable");
-    doubting.close();
+    distrusting.close();
   }
-  expect((await believed.getKey("tls/b")).value).toBeUndefined();
-  believed.close();
+  expect((await trusting.getKey("tls/b")).value).toBeUndefined();
+  trusting.close();
 });
 
 test("a token that may not is told from a Consul that is away, and is in no message", async () => {
   const token = await consul.tokenFor("reader", 'key_prefix "" { policy = "read" }');
   const reader = as(token);
-  const strangers = as("00000000-1111-2222-3333-444444444444");
+  const unknownToken = as("00000000-1111-2222-3333-444444444444");
   const failures = [
     await failureOf(reader.putKey("a", "1")),
     await failureOf(reader.transact([{ verb: "cas", key: "a", value: "1", index: 0 }])),
-    await failureOf(strangers.getKey("a")),
+    await failureOf(unknownToken.getKey("a")),
     await failureOf(as().getKey("a")),
   ];
   expect(failures.map(({ is }) => is)).toEqual(["refused", "refused", "refused", "refused"]);
@@ -95,8 +95,8 @@ test("one request reads several keys with the documented rights, and leaves out 
   const found = await client.getKeys(["many/c", "many/gone", "many/a"]);
   expect(Object.fromEntries(found)).toEqual({ "many/a": "a ä", "many/c": "c ä" });
   expect((await client.getKeys(["many/gone"])).size).toBe(0);
-  const stranger = as("00000000-1111-2222-3333-444444444444");
-  expect((await failureOf(stranger.getKeys(["many/a"]))).is).toBe("refused");
+  const unknownToken = as("00000000-1111-2222-3333-444444444444");
+  expect((await failureOf(unknownToken.getKeys(["many/a"]))).is).toBe("refused");
 });
 
 test("a blocking query answers at the next change, and can be given up", async () => {
@@ -105,10 +105,10 @@ test("a blocking query answers at the next change, and can be given up", async (
   const { index = 0 } = await client.getKey("block");
   const waiting = client.getKey("block", { index, cancel: new Cancel() });
   await client.putKey("block", "2");
-  const answer = await waiting;
-  expect(answer.value?.value).toBe("2");
+  const response = await waiting;
+  expect(response.value?.value).toBe("2");
   const cancel = new Cancel();
-  const givenUp = failureOf(client.getKey("block", { index: answer.index ?? 0, cancel }));
+  const givenUp = failureOf(client.getKey("block", { index: response.index ?? 0, cancel }));
   cancel.cancel();
   expect((await givenUp).is).toBe("unreachable");
 });

@@ -237,7 +237,7 @@ export class ConsulClient {
   }
 
   /** A call of the package that this file has no method for, with our timeout and our failures. */
-  order(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
+  execute(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
     return this.#plain(what, pick(this.#consul), options);
   }
 
@@ -276,7 +276,7 @@ export class ConsulClient {
     const cancel = blocking?.cancel ?? new Cancel();
     const isBlocking = blocking !== undefined && blocking.index > 0;
     try {
-      const answer = await call({
+      const reply = await call({
         ...options,
         ctx: cancel.emitter,
         timeout: isBlocking ? BLOCKING_TIMEOUT_MS : REQUEST_TIMEOUT_MS,
@@ -284,7 +284,7 @@ export class ConsulClient {
           ? { index: String(blocking.index), wait: `${BLOCKING_WAIT_MS / 1000}s` }
           : {}),
       });
-      const [response, body] = answer as [WireResponse, unknown];
+      const [response, body] = reply as [WireResponse, unknown];
       const index = Number(response.headers["x-consul-index"]);
       return { value: read(body), index: Number.isSafeInteger(index) ? index : undefined };
     } catch (cause) {
@@ -297,7 +297,7 @@ export class ConsulClient {
     const status = statusOf(cause);
     const at = `Consul at ${this.url}`;
     if (status === undefined || status >= 500 || status === 429) {
-      const why = status === undefined ? networkWords(cause) : `it answered ${status}`;
+      const why = status === undefined ? describeNetworkError(cause) : `it answered ${status}`;
       return new ConsulFailure(
         "unreachable",
         `${at} cannot be reached or has no leader (${why})`,
@@ -394,7 +394,7 @@ function errorsOf(cause: unknown): readonly string[] {
 }
 
 /** ECONNREFUSED and the like; never the request. */
-function networkWords(cause: unknown): string {
+function describeNetworkError(cause: unknown): string {
   if (cause instanceof Error && "isTimeout" in cause) return "no answer in time";
   const code = fieldOf(cause, "code");
   if (typeof code === "string") return code;

@@ -30,7 +30,7 @@ export interface Watched<T> {
 /** Runs until the returned function is called. */
 export function watch<T>(watched: Watched<T>, deps: WatchDeps): () => void {
   const one = new Watch(watched, deps);
-  void one.ask();
+  void one.poll();
   return () => one.stop();
 }
 
@@ -49,7 +49,7 @@ class Watch<T> {
     this.#backoff = new Backoff({ baseMs: RETRY_BASE_MS, maxMs: RETRY_MAX_MS }, deps.random);
   }
 
-  async ask(): Promise<void> {
+  async poll(): Promise<void> {
     const waitMs = await this.#once().catch((cause: unknown) => {
       this.#index = 0;
       if (!this.#isStopped)
@@ -57,7 +57,7 @@ class Watch<T> {
       return this.#backoff.nextMs();
     });
     if (this.#isStopped) return;
-    this.#timer = this.#deps.timers.after(Math.max(0, waitMs), () => void this.ask());
+    this.#timer = this.#deps.timers.after(Math.max(0, waitMs), () => void this.poll());
   }
 
   stop(): void {
@@ -71,10 +71,10 @@ class Watch<T> {
     const { clock } = this.#deps;
     const startedMs = clock.nowMs();
     this.#cancel = new Cancel();
-    const answer = await this.#watched.read({ index: this.#index, cancel: this.#cancel });
+    const response = await this.#watched.read({ index: this.#index, cancel: this.#cancel });
     if (this.#isStopped) return 0;
-    const next = answer.index ?? 0;
-    if (next !== this.#index || next === 0) await this.#watched.onValue(answer.value);
+    const next = response.index ?? 0;
+    if (next !== this.#index || next === 0) await this.#watched.onValue(response.value);
     this.#index = next < this.#index ? 0 : next;
     this.#backoff.reset();
     const intervalMs = next === 0 ? UNINDEXED_INTERVAL_MS : this.#watched.intervalMinMs;

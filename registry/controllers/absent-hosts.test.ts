@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { MemberReport } from "../../agent/api/session/gossip.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import type { HostRecord } from "../store/store.ts";
-import { ABSENCE_LOOK_MS, AbsentHosts, RECONNECT_GRACE_MS } from "./absent-hosts.ts";
+import { ABSENCE_CHECK_MS, AbsentHosts, RECONNECT_GRACE_MS } from "./absent-hosts.ts";
 
 const MINUTE_MS = 60_000;
 const AFTER_MS = 5 * MINUTE_MS;
@@ -22,19 +22,19 @@ class World {
   nowMs = 0;
   readonly audit: string[] = [];
   readonly absent: AbsentHosts;
-  #look: () => unknown = () => undefined;
+  #poll: () => unknown = () => undefined;
 
   constructor(...names: readonly string[]) {
     this.hosts = names.map((name) => hostOf(name));
     this.connected = names;
     this.absent = new AbsentHosts(
-      { heldMaxMs: HELD_MAX_MS },
+      { deferMaxMs: HELD_MAX_MS },
       {
         log: SILENT_LOG,
         clock: { nowMs: () => this.nowMs, wallMs: () => 0 },
         timers: {
           after: (_ms, task) => {
-            this.#look = task;
+            this.#poll = task;
             return { cancel() {} };
           },
         },
@@ -60,8 +60,8 @@ class World {
   /** Returns the names of the remaining hosts. */
   async pass(ms: number): Promise<string> {
     for (const untilMs = this.nowMs + ms; this.nowMs < untilMs; ) {
-      this.nowMs += ABSENCE_LOOK_MS;
-      await this.#look();
+      this.nowMs += ABSENCE_CHECK_MS;
+      await this.#poll();
     }
     return this.hosts.map(({ name }) => name).join(" ");
   }
@@ -71,7 +71,7 @@ test("a host is removed after its own time and not before; one without a time st
   const world = new World("a", "b", "pet");
   world.connected = ["a"];
   expect(await world.pass(AFTER_MS)).toBe("a b pet");
-  expect(await world.pass(ABSENCE_LOOK_MS)).toBe("a pet");
+  expect(await world.pass(ABSENCE_CHECK_MS)).toBe("a pet");
   expect(world.audit).toEqual(["remove host b: away for 300 s"]);
   expect(await world.pass(2 * HELD_MAX_MS)).toBe("a pet");
 });
@@ -82,7 +82,7 @@ test("a return starts the time again, and a successor of the same name inherits 
   await world.pass(AFTER_MS - MINUTE_MS);
   world.connected = ["a", "x", "y"];
   world.hosts = world.hosts.map((host) => (host.name === "b" ? hostOf("b", 1) : host));
-  await world.pass(ABSENCE_LOOK_MS);
+  await world.pass(ABSENCE_CHECK_MS);
   world.connected = ["x", "y"];
   expect(await world.pass(AFTER_MS - MINUTE_MS)).toBe("a b x y");
   expect(await world.pass(2 * MINUTE_MS)).toBe("x y");
@@ -113,15 +113,15 @@ test("a server that has just started lets agents reconnect, however short their 
   const world = new World("a");
   world.hosts = [{ ...hostOf("a"), removeAfterMs: 10_000 }];
   world.connected = [];
-  expect(await world.pass(RECONNECT_GRACE_MS - ABSENCE_LOOK_MS)).toBe("a");
-  expect(await world.pass(ABSENCE_LOOK_MS)).toBe("");
+  expect(await world.pass(RECONNECT_GRACE_MS - ABSENCE_CHECK_MS)).toBe("a");
+  expect(await world.pass(ABSENCE_CHECK_MS)).toBe("");
 });
 
 test("a server that is cut off removes no host, also while the hosts return one by one", async () => {
   const world = new World("a", "b", "c", "d", "pet");
   world.connected = ["pet"];
   expect(await world.pass(10 * AFTER_MS)).toBe("a b c d pet");
-  expect(world.absent.held).toHaveLength(4);
+  expect(world.absent.deferred).toHaveLength(4);
   world.connected = ["a", "b", "pet"];
   expect(await world.pass(AFTER_MS - MINUTE_MS)).toBe("a b c d pet");
   world.connected = ["a", "b", "c", "pet"];
@@ -142,9 +142,9 @@ test("held hosts go when a new host needs the place, when an operator prunes, an
   world.connected = ["a", "d", "e"];
   await world.pass(MINUTE_MS);
   world.connected = ["d", "e"];
-  expect(await world.absent.makeRoom(() => true)).toBe(false);
+  expect(await world.absent.evictForJoin(() => true)).toBe(false);
   await world.pass(2 * AFTER_MS);
-  expect(await world.absent.makeRoom(({ name }) => name !== "b")).toBe(true);
+  expect(await world.absent.evictForJoin(({ name }) => name !== "b")).toBe(true);
   expect(world.audit).toEqual([expect.stringMatching(/^remove host c: .* needs its place$/)]);
   world.connected = [];
   await world.pass(MINUTE_MS);

@@ -10,10 +10,10 @@ import type { MemberReport } from "../../agent/api/session/gossip.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { absenceReason } from "../changes/absent-removals.ts";
-import { type ComputeHosts, removedFor } from "../changes/host-changes.ts";
+import { type ComputeHosts, removeHostsWhere } from "../changes/host-changes.ts";
 import type { HostRecord } from "../store/store.ts";
 
-export const ABSENCE_LOOK_MS = 2_000;
+export const ABSENCE_CHECK_MS = 2_000;
 /** A longer gap between two looks means that this server stalled, and may have lost its sessions. */
 const STALL_MS = 15_000;
 /** After an outage no host is overdue for this long: an agent retries every 10 s, and may try other servers first. */
@@ -47,32 +47,32 @@ interface Absence {
 }
 
 export class AbsentHosts {
-  readonly #heldMaxMs: number;
+  readonly #deferMaxMs: number;
   readonly #deps: AbsentHostsDeps;
   /** All times are monotonic. */
   #absences = new Map<string, Absence>();
-  #lookedAtMs: number;
+  #checkedAtMs: number;
   #listeningSinceMs: number;
   /** The last look at which most hosts were away. */
-  #heldAtMs = Number.NEGATIVE_INFINITY;
-  #isHoldLogged = false;
+  #massAbsenceAtMs = Number.NEGATIVE_INFINITY;
+  #isDeferralLogged = false;
   #isFailing = false;
   #timer: Timer | undefined;
 
   /** `heldMaxMs`: after so long a host can no longer renew its certificate, so holding its removal protects nothing. */
-  constructor(config: { readonly heldMaxMs: number }, deps: AbsentHostsDeps) {
-    this.#heldMaxMs = config.heldMaxMs;
+  constructor(config: { readonly deferMaxMs: number }, deps: AbsentHostsDeps) {
+    this.#deferMaxMs = config.deferMaxMs;
     this.#deps = deps;
-    this.#lookedAtMs = deps.clock.nowMs();
-    this.#listeningSinceMs = this.#lookedAtMs;
+    this.#checkedAtMs = deps.clock.nowMs();
+    this.#listeningSinceMs = this.#checkedAtMs;
   }
 
   start(): void {
-    const turn: () => unknown = async () => {
-      await this.#look();
+    const tick: () => unknown = async () => {
+      await this.#check();
       if (this.#timer !== undefined) this.start();
     };
-    this.#timer = this.#deps.timers.after(ABSENCE_LOOK_MS, turn);
+    this.#timer = this.#deps.timers.after(ABSENCE_CHECK_MS, tick);
   }
 
   stop(): void {
@@ -81,14 +81,14 @@ export class AbsentHosts {
   }
 
   /** Milliseconds up to the last look. Undefined: the host is present, or has no removal time. */
-  awayMs(host: HostRecord): number | undefined {
+  absentMs(host: HostRecord): number | undefined {
     const sinceMs = this.#absences.get(keyOf(host))?.sinceMs;
-    return sinceMs === undefined ? undefined : this.#lookedAtMs - sinceMs;
+    return sinceMs === undefined ? undefined : this.#checkedAtMs - sinceMs;
   }
 
   /** Overdue hosts that stay because most hosts are away. */
-  get held(): readonly HostRecord[] {
-    return this.#deps.hosts().filter((host) => this.#isOverdue(host) && this.#isHeld(host));
+  get deferred(): readonly HostRecord[] {
+    return this.#deps.hosts().filter((host) => this.#isOverdue(host) && this.#isDeferred(host));
   }
 
   /** Removes all overdue hosts, held or not. Returns their names. Rejects while the store is unreachable. */
@@ -97,30 +97,30 @@ export class AbsentHosts {
   }
 
   /** Removes one overdue host that is in the way of a join, held or not: the one that has been away longest. False: there is none. */
-  async makeRoom(isInTheWay: (host: HostRecord) => boolean): Promise<boolean> {
+  async evictForJoin(blocksJoin: (host: HostRecord) => boolean): Promise<boolean> {
     let chosen: string | undefined;
     // Chosen inside the change, so that hosts which join at the same time each get another seat.
     const choose: ComputeHosts = (hosts) => {
       const connected = new Set(this.#deps.connected());
       const [oldest] = hosts
-        .filter((host) => isInTheWay(host) && this.#isOverdue(host) && !connected.has(host.name))
-        .sort((a, b) => (this.awayMs(b) ?? 0) - (this.awayMs(a) ?? 0));
+        .filter((host) => blocksJoin(host) && this.#isOverdue(host) && !connected.has(host.name))
+        .sort((a, b) => (this.absentMs(b) ?? 0) - (this.absentMs(a) ?? 0));
       chosen = oldest?.name;
       const reasonOf = (host: HostRecord) =>
         host === oldest ? `${this.#reason(host)}, and a new host needs its place` : undefined;
-      return removedFor(reasonOf)(hosts);
+      return removeHostsWhere(reasonOf)(hosts);
     };
-    if (!this.#deps.hosts().some((host) => isInTheWay(host) && this.#isOverdue(host))) return false;
+    if (!this.#deps.hosts().some((host) => blocksJoin(host) && this.#isOverdue(host))) return false;
     return (await this.#deps.changeHosts(AUTHOR, choose)).ok && chosen !== undefined;
   }
 
   /** Never rejects. */
-  async #look(): Promise<void> {
+  async #check(): Promise<void> {
     try {
       await this.#count();
-      const isDue = (host: HostRecord): boolean => this.#isOverdue(host) && !this.#isHeld(host);
+      const isDue = (host: HostRecord): boolean => this.#isOverdue(host) && !this.#isDeferred(host);
       if (this.#deps.hosts().some(isDue)) await this.#remove(AUTHOR, isDue);
-      this.#logHold();
+      this.#logDeferral();
       this.#isFailing = false;
     } catch (cause) {
       this.#startOver();
@@ -136,42 +136,42 @@ export class AbsentHosts {
     const { clock } = this.#deps;
     const isWatched = ({ removeAfterMs }: HostRecord): boolean => removeAfterMs !== undefined;
     const present = this.#deps.hosts().some(isWatched) ? await this.#present() : new Set<string>();
-    if (clock.nowMs() - this.#lookedAtMs > STALL_MS) this.#startOver();
+    if (clock.nowMs() - this.#checkedAtMs > STALL_MS) this.#startOver();
     const nowMs = clock.nowMs();
-    this.#lookedAtMs = nowMs;
+    this.#checkedAtMs = nowMs;
     const hosts = this.#deps.hosts();
-    const away = hosts.filter((host) => isWatched(host) && !present.has(host.name));
-    const members = away.length === 0 ? [] : this.#deps.members();
+    const absent = hosts.filter((host) => isWatched(host) && !present.has(host.name));
+    const members = absent.length === 0 ? [] : this.#deps.members();
     const left = new Set(members.flatMap(({ name, status }) => (status === "left" ? name : [])));
     this.#absences = new Map(
-      away.map((host) => {
+      absent.map((host) => {
         const { sinceMs = nowMs, hasLeft = false } = this.#absences.get(keyOf(host)) ?? {};
         return [keyOf(host), { sinceMs, hasLeft: hasLeft || left.has(host.name) }];
       }),
     );
     const vanished = [...this.#absences.values()].filter(({ hasLeft }) => !hasLeft).length;
     const here = hosts.filter(({ name }) => present.has(name)).length;
-    if (vanished > 1 && vanished > here) this.#heldAtMs = nowMs;
+    if (vanished > 1 && vanished > here) this.#massAbsenceAtMs = nowMs;
   }
 
-  #logHold(): void {
-    const { length: hosts } = this.held;
-    if (hosts > 0 && !this.#isHoldLogged)
+  #logDeferral(): void {
+    const { length: hosts } = this.deferred;
+    if (hosts > 0 && !this.#isDeferralLogged)
       this.#deps.log.warn("most hosts are away; holding their removal", {
         hosts,
         next: "check this server's network; if the hosts are gone, run `meshctl host prune`",
       });
-    this.#isHoldLogged = hosts > 0;
+    this.#isDeferralLogged = hosts > 0;
   }
 
   async #present(): Promise<ReadonlySet<string>> {
-    const seated = new Set([...(await this.#deps.seenByOthers()), ...this.#deps.connected()]);
+    const withSession = new Set([...(await this.#deps.seenByOthers()), ...this.#deps.connected()]);
     // The pool's report costs time for each member.
-    if (this.#deps.hosts().every(({ name }) => seated.has(name))) return seated;
-    const answering = this.#deps
+    if (this.#deps.hosts().every(({ name }) => withSession.has(name))) return withSession;
+    const alive = this.#deps
       .members()
       .flatMap(({ name, status, isDown }) => (status === "alive" && !isDown ? name : []));
-    return new Set([...seated, ...answering]);
+    return new Set([...withSession, ...alive]);
   }
 
   #startOver(): void {
@@ -180,25 +180,25 @@ export class AbsentHosts {
   }
 
   #isOverdue(host: HostRecord): boolean {
-    const awayMs = this.awayMs(host);
-    if (awayMs === undefined || host.removeAfterMs === undefined) return false;
-    const isSettled = this.#lookedAtMs - this.#listeningSinceMs >= RECONNECT_GRACE_MS;
-    return isSettled && awayMs >= host.removeAfterMs;
+    const absentMs = this.absentMs(host);
+    if (absentMs === undefined || host.removeAfterMs === undefined) return false;
+    const isSettled = this.#checkedAtMs - this.#listeningSinceMs >= RECONNECT_GRACE_MS;
+    return isSettled && absentMs >= host.removeAfterMs;
   }
 
   /** When a partition heals, hosts return one by one. Each gets its whole removal time again after the hold has ended. */
-  #isHeld(host: HostRecord): boolean {
+  #isDeferred(host: HostRecord): boolean {
     const waitMs = Math.max(host.removeAfterMs ?? 0, RECONNECT_GRACE_MS);
-    const isHopeless = (this.awayMs(host) ?? 0) >= this.#heldMaxMs;
+    const isHopeless = (this.absentMs(host) ?? 0) >= this.#deferMaxMs;
     if (isHopeless || this.#absences.get(keyOf(host))?.hasLeft === true) return false;
-    return this.#lookedAtMs - this.#heldAtMs < waitMs;
+    return this.#checkedAtMs - this.#massAbsenceAtMs < waitMs;
   }
 
   async #remove(who: string, isDue: (host: HostRecord) => boolean): Promise<readonly string[]> {
     let names: readonly string[] = [];
     const changed = await this.#deps.changeHosts(who, (hosts) => {
       const connected = new Set(this.#deps.connected()); // A host may have returned since the last look.
-      const change = removedFor((host) =>
+      const change = removeHostsWhere((host) =>
         isDue(host) && !connected.has(host.name) ? this.#reason(host) : undefined,
       )(hosts);
       names = change?.removeHosts ?? [];
@@ -210,6 +210,6 @@ export class AbsentHosts {
   }
 
   #reason(host: HostRecord): string {
-    return absenceReason(this.awayMs(host) ?? 0);
+    return absenceReason(this.absentMs(host) ?? 0);
   }
 }

@@ -17,17 +17,17 @@ export class StepClock {
   /** `found`: the step that was pending when the server started. */
   constructor(clock: Clock, found: StepRecord | undefined) {
     this.#clock = clock;
-    if (found !== undefined) this.#note(found, Number.POSITIVE_INFINITY);
+    if (found !== undefined) this.#startCountdown(found, Number.POSITIVE_INFINITY);
   }
 
   /** 0: the step is overdue or has ended. The first call for a deadline starts its count. */
   leftMs(step: StepRecord): number {
     if (!isPendingPhase(step.phase)) return 0;
-    const dueAtMs = this.#dueAtMs.get(keyOf(step)) ?? this.#note(step, SEES_WITHIN_MS);
+    const dueAtMs = this.#dueAtMs.get(keyOf(step)) ?? this.#startCountdown(step, SEES_WITHIN_MS);
     return Math.max(0, dueAtMs - this.#clock.nowMs());
   }
 
-  #note(step: StepRecord, ageMaxMs: number): number {
+  #startCountdown(step: StepRecord, ageMaxMs: number): number {
     const fullMs = step.phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(step.checks);
     const ageMs = fullMs - (step.untilMs - this.#clock.wallMs());
     const dueAtMs = this.#clock.nowMs() + fullMs - Math.min(ageMaxMs, Math.max(0, ageMs));

@@ -7,7 +7,7 @@ import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import {
   isPendingPhase,
   type StepReport,
-  type StepReportAnswer,
+  type StepReportResponse,
   type StepRequest,
   type StepView,
   stepTitle,
@@ -17,8 +17,9 @@ import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import { withCreationTimes } from "../changes/creation-times.ts";
 import { checkDocuments, type Mesh } from "../changes/mesh.ts";
-import { objectionsTo } from "../changes/version-skew.ts";
+import { versionSkewProblems } from "../changes/version-skew.ts";
 import {
+  applyStepReport,
   callersOf,
   contentOf,
   isParty,
@@ -27,22 +28,21 @@ import {
   overdueNotes,
   PREPARES_MAX_MS,
   pendingIn,
-  reported,
   type StepChange,
   type StepHost,
-  undone,
-  updated,
+  undoStep,
+  updateStep,
   viewOf,
 } from "../model/adoption-steps.ts";
-import { foundServices } from "../model/found-services.ts";
+import { undeclaredServices } from "../model/undeclared-services.ts";
 import type { Hub } from "../push/hub.ts";
 import type { MeshState, StepRecord, Store } from "../store/store.ts";
 import { StepClock } from "./adopt-clock.ts";
 
-const LOOK_MS = 500;
+const CHECK_MS = 500;
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
 
-export interface StepKeeperDeps {
+export interface AdoptControllerDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
   readonly store: Pick<Store, "state">;
@@ -59,14 +59,14 @@ export interface StepRefusal {
 const hasError = (problems: readonly Problem[]): boolean =>
   problems.some(({ severity }) => severity === "error");
 
-export class StepKeeper {
-  readonly #deps: StepKeeperDeps;
+export class AdoptController {
+  readonly #deps: AdoptControllerDeps;
   #timer: Timer;
   #isUndoing = false;
   readonly #time: StepClock;
 
   /** Call it after the mesh is opened. */
-  constructor(deps: StepKeeperDeps) {
+  constructor(deps: AdoptControllerDeps) {
     this.#deps = deps;
     this.#time = new StepClock(deps.clock, this.#published);
     this.#timer = this.#wait();
@@ -93,7 +93,7 @@ export class StepKeeper {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = checkDocuments(given);
-    const all = [...problems, ...objectionsTo(documents, hub, false)];
+    const all = [...problems, ...versionSkewProblems(documents, hub, false)];
     if (hasError(all)) return err({ message: "the step's resources are refused", problems: all });
     const foreign = documents.find(
       ({ kind, metadata }) =>
@@ -110,7 +110,7 @@ export class StepKeeper {
       ...documents,
       ...refs.flatMap((one) => stored.get(one) ?? []),
     ]);
-    const found = foundServices(state).find(
+    const found = undeclaredServices(state).find(
       (one) =>
         (one.namespace ?? DEFAULT_NAMESPACE) === namespace && content.services.includes(one.name),
     );
@@ -129,13 +129,13 @@ export class StepKeeper {
     const whole = { put: step.put, remove: step.remove, putHosts: [], what: ["adopt"] };
     const busy = this.#refuseStart(state, checks.host);
     if (busy !== undefined) return err({ message: busy });
-    const tried = await mesh.change({ who: by, isDryRun: true }, () => whole);
-    if (!tried.ok) return err({ message: "the step does not fit the mesh", ...tried.error });
+    const dryRun = await mesh.change({ who: by, isDryRun: true }, () => whole);
+    if (!dryRun.ok) return err({ message: "the step does not fit the mesh", ...dryRun.error });
     return await this.#commit(by, step.id, (now) => {
       const host = now.hosts.find(({ name }) => name === checks.host);
       const refusal = this.#refuseStart(now, checks.host);
       if (host === undefined || refusal !== undefined) return refusal ?? "";
-      return updated({ ...host, step }, {}, "preparing");
+      return updateStep({ ...host, step }, {}, "preparing");
     });
   }
 
@@ -146,18 +146,18 @@ export class StepKeeper {
       if (host === undefined) return `there is no step ${id}`;
       const { phase, checks, notes } = host.step;
       if (!isPendingPhase(phase)) return `too late: ${stepTitle(checks)} is already ${phase}`;
-      if (action === "undo") return undone(host, [`undone by ${by}`]);
+      if (action === "undo") return undoStep(host, [`undone by ${by}`]);
       // A confirmation turns the checks off. One that was meant for the previous step must not reach this one.
       if (phase === "preparing")
         return `too early: ${stepTitle(checks)} is not applied yet; try it, then confirm it`;
       if (host.step.confirmedBy !== undefined) return NO_CHANGE;
       const change = { confirmedBy: by, notes: [...notes, `confirmed by ${by}`] };
-      return updated(host, change, "confirmed");
+      return updateStep(host, change, "confirmed");
     });
   }
 
   /** `from`: as the host's certificate proves it. A step that it has no part in counts as undone. */
-  async hear(from: string, report: StepReport): Promise<StepReportAnswer> {
+  async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
     const { store, clock } = this.#deps;
     if (report.event === "running") return this.#timeOf(report.id);
     const ofReport = (step: StepRecord | undefined) =>
@@ -169,8 +169,8 @@ export class StepKeeper {
       await this.#commit(who, report.id, (state) => {
         const host = pendingIn(state.hosts);
         if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
-        if (this.#isOverdue(host.step)) return undone(host, overdueNotes(host));
-        return reported(state, host, from, report, clock.wallMs());
+        if (this.#isOverdue(host.step)) return undoStep(host, overdueNotes(host));
+        return applyStepReport(state, host, from, report, clock.wallMs());
       });
     const step = (await store.state()).hosts.map((host) => host.step).find(ofReport);
     if (step === undefined) return { phase: "undone", mayProceed: false };
@@ -181,7 +181,7 @@ export class StepKeeper {
   }
 
   /** Every agent asks once in a step, so the answer comes from memory. */
-  #timeOf(id: string): StepReportAnswer {
+  #timeOf(id: string): StepReportResponse {
     const step = this.#published;
     if (step?.id !== id) return { phase: "undone", mayProceed: false };
     const leftMs = step.phase === "preparing" ? undefined : this.#time.leftMs(step);
@@ -207,7 +207,7 @@ export class StepKeeper {
   }
 
   #wait(): Timer {
-    return this.#deps.timers.after(LOOK_MS, () => {
+    return this.#deps.timers.after(CHECK_MS, () => {
       this.#timer = this.#wait();
       void this.#undoOverdue();
     });
@@ -225,7 +225,7 @@ export class StepKeeper {
     const done = await this.#commit("server", step.id, ({ hosts }) => {
       const host = pendingIn(hosts);
       const isOverdue = host !== undefined && this.#isOverdue(host.step);
-      return isOverdue ? undone(host, overdueNotes(host)) : NO_CHANGE;
+      return isOverdue ? undoStep(host, overdueNotes(host)) : NO_CHANGE;
     }).catch((cause: unknown) => err({ message: String(cause) }));
     this.#isUndoing = false;
     if (!done.ok)

@@ -2,45 +2,45 @@ import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import {
+  type ActiveSession,
+  CHECK_EVERY_MS,
   ELSEWHERE_MS,
   HostAddresses,
-  LOOK_EVERY_MS,
   MOVES,
   POOLED_MS,
   RETURN_MS,
   SETTLED_MS,
-  type Seated,
 } from "./host-addresses.ts";
 
 const [A, B] = ["10.0.0.1", "10.0.0.2"] as const;
 
 let clock: VirtualClock;
 let addresses: HostAddresses;
-let seated: Seated | undefined;
+let active: ActiveSession | undefined;
 let stored: { addresses: readonly string[]; areAddressesPinned: boolean };
 let versions: string[];
 let refused: string[];
 let isElsewhere: boolean;
 let isSilent: boolean;
 /** What the store answers to the next move, which it does not write. */
-let trouble: Error | undefined;
+let storeError: Error | undefined;
 
 beforeEach(() => {
   clock = new VirtualClock();
-  seated = undefined;
+  active = undefined;
   stored = { addresses: [A], areAddressesPinned: false };
-  [versions, refused, trouble] = [[], [], undefined];
+  [versions, refused, storeError] = [[], [], undefined];
   [isElsewhere, isSilent] = [false, false];
   addresses = new HostAddresses({
     clock,
     timers: clock,
     log: SILENT_LOG,
-    seated: () => (seated === undefined ? [] : [seated]),
+    activeSessions: () => (active === undefined ? [] : [active]),
     recordOf: () => stored,
     refuse: ({ remoteAddress }, first) => refused.push(`${remoteAddress} for ${first}`),
     move: (_, address) => {
-      const refusal = trouble;
-      trouble = undefined;
+      const refusal = storeError;
+      storeError = undefined;
       if (refusal !== undefined) return Promise.reject(refusal);
       stored = { ...stored, addresses: [address] };
       versions.push(address);
@@ -52,8 +52,8 @@ beforeEach(() => {
 });
 
 async function pass(ms: number): Promise<void> {
-  for (let passed = 0; passed < ms; passed += LOOK_EVERY_MS / 2) {
-    clock.pass(LOOK_EVERY_MS / 2);
+  for (let passed = 0; passed < ms; passed += CHECK_EVERY_MS / 2) {
+    clock.pass(CHECK_EVERY_MS / 2);
     for (let i = 0; i < 20; i++) await Promise.resolve();
   }
 }
@@ -61,8 +61,8 @@ async function connect(
   remoteAddress: string | undefined,
   ownAddresses: readonly string[] = [],
 ): Promise<void> {
-  seated = { host: "a", remoteAddress, ownAddresses };
-  await addresses.follow(seated);
+  active = { host: "a", remoteAddress, ownAddresses };
+  await addresses.reconcile(active);
 }
 
 test("a host that moved is followed at once, a few times in a row", async () => {
@@ -98,7 +98,7 @@ test("a host that moves each minute for an hour makes no more versions than its 
     await connect(`10.0.1.${minute}`);
     await pass(60_000);
   }
-  expect(versions.length).toBeLessThanOrEqual(MOVES.burst + 3_600_000 / MOVES.regainMs);
+  expect(versions.length).toBeLessThanOrEqual(MOVES.burst + 3_600_000 / MOVES.refillMs);
 });
 
 test("an operator's address, loopback and a host that is none are left alone; a host without an address gets its first", async () => {
@@ -115,14 +115,14 @@ test("an operator's address, loopback and a host that is none are left alone; a 
 
 test("an address that the store refused, or whose answer was lost, is mended without a new session", async () => {
   await pass(RETURN_MS);
-  trouble = new Error("no leader");
+  storeError = new Error("no leader");
   await connect(B);
   expect(stored.addresses).toEqual([A]);
-  await pass(LOOK_EVERY_MS);
+  await pass(CHECK_EVERY_MS);
   expect(stored.addresses).toEqual([B]);
   // Another's address was written before its session was refused: what earlier servers did.
   stored = { addresses: ["10.0.0.66"], areAddressesPinned: false };
-  await pass(LOOK_EVERY_MS);
+  await pass(CHECK_EVERY_MS);
   expect(stored.addresses).toEqual([B]);
 });
 
@@ -131,7 +131,7 @@ test("after a start of the server a host gets time to come back from where it wa
   await pass(RETURN_MS - 2_000);
   expect(versions).toEqual([]);
   isSilent = true;
-  await pass(LOOK_EVERY_MS);
+  await pass(CHECK_EVERY_MS);
   expect(versions).toEqual([B]);
 });
 
@@ -152,7 +152,7 @@ test("a host that moved from another server, which notices it late, is followed 
   await connect(B);
   await pass(20_000);
   isElsewhere = false;
-  await pass(LOOK_EVERY_MS);
+  await pass(CHECK_EVERY_MS);
   expect([versions, refused]).toEqual([[B], []]);
 });
 
@@ -160,7 +160,7 @@ test("an agent that starts again and calls from another address has not moved: t
   await pass(RETURN_MS);
   isSilent = true;
   await connect(B, [A, B]);
-  await pass(POOLED_MS - LOOK_EVERY_MS);
+  await pass(POOLED_MS - CHECK_EVERY_MS);
   isSilent = false;
   await pass(60_000);
   expect(versions).toEqual([]);
@@ -173,6 +173,6 @@ test("a host that calls from another of its addresses has not moved, unless nobo
   await pass(60_000);
   expect(versions).toEqual([]);
   isSilent = true;
-  await pass(LOOK_EVERY_MS);
+  await pass(CHECK_EVERY_MS);
   expect(versions).toEqual([B]);
 });

@@ -2,7 +2,7 @@
 // once. Each join has its own verdict.
 
 import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
+import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { JoinVerdict, TokenUse } from "../store/store.ts";
 
 /** The pause after a batch of several joins is this multiple of its duration, so other changes get their turn. */
@@ -13,7 +13,7 @@ const PAUSE_MAX_MS = 500;
 const PAUSE_MS_PER_SESSION = 0.8;
 const SESSIONS_PAUSE_MAX_MS = 800;
 /** Lone joins that no pause follows. */
-const UNPAUSED: Budget = { burst: 8, regainMs: 250 };
+const UNPAUSED: Budget = { burst: 8, refillMs: 250 };
 /** Bounds the time for which one transaction blocks the server. */
 const BATCH_MAX = 256;
 
@@ -36,12 +36,12 @@ export class JoinBatches {
   readonly #deps: JoinBatchesDeps;
   /** The listener's limit of connections bounds it. */
   readonly #waiting: Waiting[] = [];
-  readonly #unpaused: Budgets;
+  readonly #unpaused: KeyedRateLimiter;
   #isBusy = false;
 
   constructor(deps: JoinBatchesDeps) {
     this.#deps = deps;
-    this.#unpaused = new Budgets(UNPAUSED, deps.clock);
+    this.#unpaused = new KeyedRateLimiter(UNPAUSED, deps.clock);
   }
 
   /** `creator`: of the token. A batch has one, because the audit names one author for a version. Rejects when the store is away. */
@@ -54,15 +54,15 @@ export class JoinBatches {
 
   async #commitWaiting(): Promise<void> {
     const { clock, timers } = this.#deps;
-    const taken = this.#waiting.splice(0, BATCH_MAX);
-    this.#isBusy = taken.length > 0;
+    const batch = this.#waiting.splice(0, BATCH_MAX);
+    this.#isBusy = batch.length > 0;
     if (!this.#isBusy) return;
     const startMs = clock.nowMs();
-    for (const creator of new Set(taken.map((one) => one.creator)))
-      await this.#commit(taken.filter((one) => one.creator === creator));
-    if (taken.length === 1 && this.#unpaused.take("") === 0) return this.#commitWaiting();
+    for (const creator of new Set(batch.map((one) => one.creator)))
+      await this.#commit(batch.filter((one) => one.creator === creator));
+    if (batch.length === 1 && this.#unpaused.take("") === 0) return this.#commitWaiting();
     // After a lone join the pause is short. It lets the joins that arrived meanwhile form a batch.
-    const [minMs, maxMs] = taken.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
+    const [minMs, maxMs] = batch.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
     const pauseMs = Math.min(maxMs, Math.max(minMs, (clock.nowMs() - startMs) * PAUSE_PER_WORK));
     const pushMs = (this.#deps.sessionCount?.() ?? 0) * PAUSE_MS_PER_SESSION;
     timers.after(

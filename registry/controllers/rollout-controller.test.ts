@@ -3,14 +3,14 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import type { RolloutFigures, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { GROUP_SIZE, latencyPlace } from "../../agent/policy/canary-analysis.ts";
+import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { Mesh } from "../changes/mesh.ts";
-import { steered } from "../model/rollout-steps.ts";
+import { applyRolloutAction } from "../model/rollout-steps.ts";
 import { Hub } from "../push/hub.ts";
 import { SqliteStore } from "../store/sqlite.ts";
-import { RolloutKeeper } from "./rollout-controller.ts";
+import { RolloutController } from "./rollout-controller.ts";
 
 const NAME = "default/shop";
 const documents = (more = "") =>
@@ -46,23 +46,23 @@ ${more}`,
 const group = (requests: number, { failed = 0, ms = 20 } = {}): number[] => {
   const counts = new Array<number>(GROUP_SIZE).fill(0);
   counts[0] = failed;
-  counts[latencyPlace(ms)] = requests;
+  counts[latencyIndex(ms)] = requests;
   return counts;
 };
 
 let clock: VirtualClock;
 let store: SqliteStore;
 /** The board on which servers show each other their counts. */
-let board: Map<Server, string>;
+let published: Map<Server, string>;
 
 /** A config server and its agents, which tell again and again. */
 class Server {
   readonly mesh: Mesh;
-  readonly keeper: RolloutKeeper;
+  readonly controller: RolloutController;
   connectedHosts = ["vm1", "vm2"];
   isMute = false;
   readonly #hub: Hub;
-  readonly #told = new Map<string, RolloutFigures>();
+  readonly #reported = new Map<string, RolloutFigures>();
 
   constructor() {
     const signer = { sign: () => Promise.reject(new Error("nobody is connected")) };
@@ -77,12 +77,12 @@ class Server {
     this.mesh = new Mesh({ settings }, { store, catalog, hub: this.#hub, ...deps });
     Object.defineProperty(this.#hub, "connectedHosts", { get: () => this.connectedHosts });
     const exchange = (text: string) => {
-      board.set(this, text);
-      return Promise.resolve([...board].flatMap(([by, one]) => (by === this ? [] : one)));
+      published.set(this, text);
+      return Promise.resolve([...published].flatMap(([by, one]) => (by === this ? [] : one)));
     };
     const link = { hub: this.#hub, mesh: this.mesh, store: { exchange } };
-    this.keeper = new RolloutKeeper({ ...link, ...deps });
-    board.set(this, '{"server":"","rollouts":[]}');
+    this.controller = new RolloutController({ ...link, ...deps });
+    published.set(this, '{"server":"","rollouts":[]}');
   }
 
   apply(more?: string) {
@@ -95,18 +95,18 @@ class Server {
     return found;
   }
 
-  tell(host: string, figures: Partial<RolloutFigures>): void {
+  report(host: string, figures: Partial<RolloutFigures>): void {
     const { sinceMs } = this.status;
     const none = { before: group(0), now: group(0), isStopped: false };
-    this.#told.set(host, { name: NAME, sinceMs, ...none, ...figures });
-    this.tellAgain();
+    this.#reported.set(host, { name: NAME, sinceMs, ...none, ...figures });
+    this.repeatReports();
   }
 
-  tellAgain(): void {
+  repeatReports(): void {
     if (this.isMute) return;
-    for (const [host, figures] of this.#told)
+    for (const [host, figures] of this.#reported)
       if (this.connectedHosts.includes(host))
-        this.keeper.hear(host, { type: "rollouts", rollouts: [figures] });
+        this.controller.onReport(host, { type: "rollouts", rollouts: [figures] });
   }
 }
 
@@ -114,7 +114,7 @@ class Server {
 async function pass(ms: number): Promise<void> {
   for (let left = ms; left > 0; left -= 1_000) {
     clock.pass(Math.min(left, 1_000));
-    for (const one of board.keys()) one.tellAgain();
+    for (const one of published.keys()) one.repeatReports();
     for (let i = 0; i < 50; i++) await Promise.resolve();
   }
 }
@@ -123,7 +123,7 @@ let server: Server;
 beforeEach(async () => {
   clock = new VirtualClock();
   store = new SqliteStore({ path: ":memory:", epoch: 5 });
-  board = new Map();
+  published = new Map();
   server = new Server();
   await server.mesh.open();
   expect(await server.apply()).toMatchObject({ ok: true, value: { warnings: [] } });
@@ -134,26 +134,26 @@ const GOOD = { before: group(900), now: group(100) };
 describe("a rollout", () => {
   test("goes on when its time is over and enough requests were good, until all are the new version's", async () => {
     expect(server.status).toMatchObject({ phase: "running", weight: 10 });
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(58_000);
     expect(server.status.weight).toBe(10);
     await pass(3_000);
     expect(server.status).toMatchObject({ phase: "running", weight: 50 });
     await pass(61_000); // what was told is of the step before
     expect(server.status.weight).toBe(50);
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(1_000);
     expect(server.status).toMatchObject({ phase: "done", weight: 100 });
   });
 
   test("waits for requests, as many as all connected hosts together have sent", async () => {
     const half = { before: group(450), now: group(50) };
-    server.tell("vm1", half);
+    server.report("vm1", half);
     await pass(100_000);
-    expect(server.keeper.views()).toMatchObject([
+    expect(server.controller.views()).toMatchObject([
       { weight: 10, waitsFor: "more requests: the new version answered 50 of 100" },
     ]);
-    server.tell("vm2", half);
+    server.report("vm2", half);
     server.connectedHosts = ["vm1"];
     await pass(2_000);
     expect(server.status.weight).toBe(10);
@@ -167,7 +167,7 @@ describe("a rollout", () => {
     ["is slower", { before: group(900), now: group(100, { ms: 60 }) }, "it was slower"],
     ["was stopped by one agent", { ...GOOD, isStopped: true }, "the agent of vm1 saw it do worse"],
   ])("returns at once when the new version %s", async (_what, figures, reason) => {
-    server.tell("vm1", figures);
+    server.report("vm1", figures);
     await pass(1_000);
     expect(server.status).toMatchObject({ phase: "returned", weight: 0 });
     expect(server.status.reason).toStartWith(reason);
@@ -176,7 +176,7 @@ describe("a rollout", () => {
   });
 
   test("stands as it is when it is applied again, and begins anew when it is changed", async () => {
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(61_000);
     const before = server.status;
     const again = await server.apply();
@@ -192,11 +192,11 @@ describe("a rollout", () => {
   });
 
   test("waits when agents fall silent, and says so", async () => {
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(20_000);
     server.connectedHosts = [];
     await pass(100_000);
-    expect(server.keeper.views()).toMatchObject([
+    expect(server.controller.views()).toMatchObject([
       { weight: 10, waitsFor: "requests: no agent tells of any" },
     ]);
     server.connectedHosts = ["vm1"];
@@ -208,12 +208,12 @@ describe("a rollout", () => {
   test("is judged by what it did of late, too", async () => {
     await server.apply("  stepDuration: 24h");
     for (let hour = 1; hour <= 20; hour++) {
-      server.tell("vm1", { before: group(90_000 * hour), now: group(10_000 * hour) });
+      server.report("vm1", { before: group(90_000 * hour), now: group(10_000 * hour) });
       await pass(1_000);
     }
     expect(server.status.weight).toBe(10);
     const now = group(200_100, { failed: 40 });
-    server.tell("vm1", { before: group(1_800_900), now });
+    server.report("vm1", { before: group(1_800_900), now });
     await pass(1_000);
     expect(server.status).toMatchObject({ phase: "returned" });
   });
@@ -221,48 +221,48 @@ describe("a rollout", () => {
   test("is not held up by a clock that was set back", async () => {
     const { wallMs } = clock;
     clock.wallMs = () => wallMs.call(clock) - 86_400_000;
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(62_000);
     expect(server.status.weight).toBe(50);
   });
 
   test("what a host tells of other rollouts is not kept", async () => {
-    server.tell("vm1", { ...GOOD, name: "default/made-up" });
+    server.report("vm1", { ...GOOD, name: "default/made-up" });
     await pass(2_000);
-    expect(board.get(server)).toContain('"rollouts":[]');
-    server.tell("vm1", GOOD);
+    expect(published.get(server)).toContain('"rollouts":[]');
+    server.report("vm1", GOOD);
     await pass(2_000);
-    expect(board.get(server)).toContain(NAME);
+    expect(published.get(server)).toContain(NAME);
   });
 
   test("several servers see the sum of their agents, and one of them takes the step", async () => {
     const other = new Server();
     await other.mesh.open();
     const third = { before: group(300), now: group(40) };
-    server.tell("vm1", third);
-    other.tell("vm2", third);
+    server.report("vm1", third);
+    other.report("vm2", third);
     await pass(100_000);
     for (const one of [server, other])
-      expect(one.keeper.views()).toMatchObject([{ weight: 10, now: { requests: 80 } }]);
-    other.tell("vm1", third); // it calls that one now
+      expect(one.controller.views()).toMatchObject([{ weight: 10, now: { requests: 80 } }]);
+    other.report("vm1", third); // it calls that one now
     server.connectedHosts = [];
-    other.tell("vm2", { before: group(600), now: group(80) });
+    other.report("vm2", { before: group(600), now: group(80) });
     await pass(2_000);
     expect((await store.audit(9)).filter(({ who }) => who === "rollout")).toHaveLength(1);
   });
 
   test("a server that restarts takes no step before agents had time to tell it all", async () => {
-    server.tell("vm1", GOOD);
-    server.tell("vm2", { now: group(100, { failed: 3 }) });
+    server.report("vm1", GOOD);
+    server.report("vm2", { now: group(100, { failed: 3 }) });
     await pass(55_000);
-    server.keeper.stop();
-    board.delete(server);
+    server.controller.stop();
+    published.delete(server);
     const restarted = new Server();
     await restarted.mesh.open();
-    restarted.tell("vm1", GOOD);
+    restarted.report("vm1", GOOD);
     await pass(12_000);
     expect(restarted.status).toMatchObject({ phase: "running", weight: 10 });
-    restarted.tell("vm2", { now: group(100, { failed: 30 }) });
+    restarted.report("vm2", { now: group(100, { failed: 30 }) });
     await pass(1_000);
     expect(restarted.status).toMatchObject({ phase: "returned" });
   });
@@ -270,7 +270,7 @@ describe("a rollout", () => {
   test("takes one step when several servers see the same, and goes on after a restart", async () => {
     const other = new Server();
     await other.mesh.open();
-    for (const one of [server, other]) one.tell("vm1", GOOD);
+    for (const one of [server, other]) one.report("vm1", GOOD);
     await pass(61_000);
     const { resources } = await store.state();
     const [stored] = resources.filter(({ document }) => document.kind === "Rollout");
@@ -284,20 +284,20 @@ describe("a rollout", () => {
 
 describe("an operator", () => {
   const act = (action: "pause" | "promote" | "abort") =>
-    server.mesh.steer(NAME, "ann", (spec, status) => {
-      const next = steered(action, { spec, status, who: "ann", nowMs: clock.wallMs() });
+    server.mesh.updateRollout(NAME, "ann", (spec, status) => {
+      const next = applyRolloutAction(action, { spec, status, who: "ann", nowMs: clock.wallMs() });
       return next.ok ? next.value : undefined;
     });
 
   test("pauses it, which a bad version does not outlive, and promotes it", async () => {
     await act("pause");
-    server.tell("vm1", GOOD);
+    server.report("vm1", GOOD);
     await pass(100_000);
     expect(server.status).toMatchObject({ phase: "paused", weight: 10 });
     await act("promote");
     expect(server.status).toMatchObject({ phase: "running", weight: 50 });
     await act("pause");
-    server.tell("vm1", { isStopped: true });
+    server.report("vm1", { isStopped: true });
     await pass(10);
     expect(server.status).toMatchObject({ phase: "returned", weight: 0 });
     await act("promote");

@@ -14,22 +14,22 @@ import type { Log } from "../../agent/base/log.ts";
 import {
   FAILED,
   type Group,
-  latencyOfShare,
+  latencyQuantile,
   requestsOf,
 } from "../../agent/policy/canary-analysis.ts";
 import type { Mesh } from "../changes/mesh.ts";
 import { advance, waitsFor } from "../model/rollout-steps.ts";
-import { RolloutSums, type Seen, type ServerNote } from "../model/rollout-sums.ts";
+import { type RolloutCounts, RolloutSums, type ServerNote } from "../model/rollout-sums.ts";
 import type { Publication } from "../model/units.ts";
 import type { Hub } from "../push/hub.ts";
 import { serverNote } from "../push/rollout-message.ts";
 import type { Store } from "../store/store.ts";
 
-const LOOK_MS = 1_000;
+const CHECK_MS = 1_000;
 /** After a start agents get this long to come back and tell before a step is taken. */
 const RETURN_MS = 15_000;
 
-export interface RolloutKeeperDeps {
+export interface RolloutControllerDeps {
   readonly hub: Hub;
   readonly mesh: Mesh;
   readonly store: Pick<Store, "exchange">;
@@ -49,8 +49,8 @@ interface Stored {
 const isUnderWay = ({ status: { phase } }: Stored): boolean =>
   phase === "running" || phase === "paused";
 
-export class RolloutKeeper {
-  readonly #deps: RolloutKeeperDeps;
+export class RolloutController {
+  readonly #deps: RolloutControllerDeps;
   readonly #sums = new RolloutSums();
   readonly #startedMs: number;
   /** Of this run, among the mesh's servers. */
@@ -59,20 +59,20 @@ export class RolloutKeeper {
   #published: Publication | undefined;
   #rollouts: readonly Stored[] = [];
   #isMoving = false;
-  #trouble: string | undefined;
+  #lastError: string | undefined;
 
-  constructor(deps: RolloutKeeperDeps) {
+  constructor(deps: RolloutControllerDeps) {
     this.#deps = deps;
     this.#startedMs = deps.clock.nowMs();
     this.#timer = this.#wait();
   }
 
-  hear(host: string, { rollouts }: RolloutReport): void {
+  onReport(host: string, { rollouts }: RolloutReport): void {
     // Names that hosts make up must not be kept.
     const known = rollouts.filter(({ name, sinceMs }) =>
       this.#stored.some((one) => one.name === name && one.status.sinceMs === sinceMs),
     );
-    if (this.#sums.hear(host, known, this.#deps.clock.nowMs())) void this.#look();
+    if (this.#sums.recordHost(host, known, this.#deps.clock.nowMs())) void this.#reconcile();
   }
 
   stop(): void {
@@ -80,7 +80,7 @@ export class RolloutKeeper {
   }
 
   /** Of all hosts of the mesh, since the step began. */
-  #seen(): (one: Stored) => Seen {
+  #seen(): (one: Stored) => RolloutCounts {
     const { hub, clock } = this.#deps;
     const own = this.#sums.own(hub.connectedHosts, clock.nowMs());
     return ({ name, status }) => this.#sums.seen(own, name, status.sinceMs);
@@ -107,9 +107,9 @@ export class RolloutKeeper {
   }
 
   #wait(): Timer {
-    return this.#deps.timers.after(LOOK_MS, () => {
+    return this.#deps.timers.after(CHECK_MS, () => {
       this.#timer = this.#wait();
-      void this.#look();
+      void this.#reconcile();
     });
   }
 
@@ -130,7 +130,7 @@ export class RolloutKeeper {
     return this.#rollouts;
   }
 
-  async #look(): Promise<void> {
+  async #reconcile(): Promise<void> {
     if (this.#isMoving) return;
     this.#isMoving = true;
     try {
@@ -138,12 +138,12 @@ export class RolloutKeeper {
       if (running.length > 0) await this.#exchange();
       const seenOf = this.#seen();
       for (const one of running) await this.#move(one, seenOf(one));
-      this.#trouble = undefined;
+      this.#lastError = undefined;
     } catch (cause) {
       const text = String(cause);
-      if (text !== this.#trouble)
+      if (text !== this.#lastError)
         this.#deps.log.warn("rollouts stay as they are until the store answers", { cause: text });
-      this.#trouble = text;
+      this.#lastError = text;
     } finally {
       this.#isMoving = false;
     }
@@ -155,10 +155,10 @@ export class RolloutKeeper {
     const note: ServerNote = { server: this.#id, rollouts };
     const texts = await store.exchange(JSON.stringify(note));
     const notes = texts.flatMap((text) => serverNote.safeParse(JSON.parse(text)).data ?? []);
-    this.#sums.hearServers(notes, clock.nowMs());
+    this.#sums.recordServers(notes, clock.nowMs());
   }
 
-  async #move(one: Stored, seen: Seen): Promise<void> {
+  async #move(one: Stored, seen: RolloutCounts): Promise<void> {
     const { name, document, status, knownSinceMs } = one;
     const { mesh, clock, log } = this.#deps;
     const nowMs = clock.wallMs();
@@ -169,7 +169,7 @@ export class RolloutKeeper {
     if (next === undefined) return;
     // The counts are void for another step, which another server or an operator may have begun.
     let isOurs = false;
-    const moved = await mesh.steer(name, "rollout", (_spec, stored) => {
+    const moved = await mesh.updateRollout(name, "rollout", (_spec, stored) => {
       isOurs = stored.sinceMs === status.sinceMs && stored.phase === status.phase;
       return isOurs ? next : undefined;
     });
@@ -183,5 +183,5 @@ function figuresOf(group: Group): VersionFigures {
   const requests = requestsOf(group);
   if (requests === 0) return { requests };
   const successRatio = 1 - (group[FAILED] ?? 0) / requests;
-  return { requests, successRatio, p95Ms: latencyOfShare(group, 0.95) };
+  return { requests, successRatio, p95Ms: latencyQuantile(group, 0.95) };
 }

@@ -2,10 +2,10 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer, type Server } from "node:https";
 import type { AddressInfo } from "node:net";
-import { testAuthority, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
 import { makeAccountKey, orderCertificate, termsOf } from "./acme-order.ts";
 
-interface Answer {
+interface StubResponse {
   readonly status?: number;
   readonly body: unknown;
   readonly fields?: Record<string, string>;
@@ -14,22 +14,26 @@ let server: Server;
 let url: string;
 let roots: string;
 /** By path. */
-let answers: Record<string, Answer>;
+let responses: Record<string, StubResponse>;
 let published: string[];
 
 const TOKEN = "evaGxfADs6pSRb2LAv9IZf17Dt3juxGJ-PCt92wr-oA";
-const proof = (token: string) => ({
+const authorization = (token: string) => ({
   status: "pending",
   identifier: { type: "dns", value: "shop.example.com" },
   challenges: [{ type: "http-01", url: `${url}/challenge`, token, status: "pending" }],
 });
 
 beforeEach(async () => {
-  const authority = await testAuthority();
-  const { certificates, keyPem } = await testLeaf(authority, ["127.0.0.1"]);
-  roots = authority.pem;
+  const ca = await testCa();
+  const { certificates, keyPem } = await testLeaf(ca, ["127.0.0.1"]);
+  roots = ca.pem;
   server = createServer({ cert: certificates.join(""), key: keyPem }, (request, response) => {
-    const { status = 200, body, fields } = answers[request.url ?? ""] ?? { status: 404, body: {} };
+    const {
+      status = 200,
+      body,
+      fields,
+    } = responses[request.url ?? ""] ?? { status: 404, body: {} };
     response.writeHead(status, {
       ...{ "content-type": "application/json", "replay-nonce": "a-nonce", ...fields },
     });
@@ -38,7 +42,7 @@ beforeEach(async () => {
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
   published = [];
-  answers = {
+  responses = {
     "/dir": {
       body: {
         newNonce: `${url}/nonce`,
@@ -54,7 +58,7 @@ beforeEach(async () => {
       body: { status: "pending", authorizations: [`${url}/proof`], finalize: `${url}/finalize` },
       fields: { location: `${url}/order/1` },
     },
-    "/proof": { body: proof(TOKEN) },
+    "/proof": { body: authorization(TOKEN) },
     "/challenge": { body: { status: "invalid", error: { detail: "nobody answers at port 80" } } },
   };
 });
@@ -68,7 +72,7 @@ const order = async () => {
     account,
     {
       publish: async (challenges) => {
-        published = challenges.map(({ answer }) => answer);
+        published = challenges.map(({ keyAuthorization: answer }) => answer);
       },
     },
   ).catch((error: unknown) => error);
@@ -82,25 +86,25 @@ test("its terms are told, and why it refuses a host", async () => {
 });
 
 test("a token that would be a path on the hosts at the edge is refused", async () => {
-  answers["/proof"] = { body: proof("../../../etc/cron.d/x") };
+  responses["/proof"] = { body: authorization("../../../etc/cron.d/x") };
   expect((await order()).message).toContain("not base64url");
   expect(published).toEqual([]);
 });
 
 test("proofs without end, URLs without TLS, answers without end and other places are refused", async () => {
-  const made = answers["/order"] as Answer;
+  const made = responses["/order"] as StubResponse;
   const ordered = (more: object) => ({
     "/order": { ...made, body: { ...Object(made.body), ...more } },
   });
-  const cases: readonly (readonly [Record<string, Answer>, string])[] = [
+  const cases: readonly (readonly [Record<string, StubResponse>, string])[] = [
     [ordered({ authorizations: Array(50).fill(`${url}/proof`) }), "that were not ordered"],
     [ordered({ authorizations: ["http://127.0.0.1:1/latest/meta-data"] }), "URL without TLS"],
     [{ "/proof": { body: "x".repeat(2_000_000) } }, "maxContentLength"],
     [{ "/dir": { status: 302, body: {}, fields: { location: `${url}/proof` } } }, "newAccount"],
   ];
-  const before = answers;
+  const before = responses;
   for (const [changed, reason] of cases) {
-    answers = { ...before, ...changed };
+    responses = { ...before, ...changed };
     expect((await order()).message).toContain(reason);
   }
 });
@@ -113,7 +117,7 @@ test("an authority that does not answer is named", async () => {
 test("a wait that it asks for is kept, a week at most", async () => {
   const { message, retryAfterMs } = await (async () => {
     const fields = { "retry-after": "99999999999999" };
-    answers["/order"] = { status: 429, body: { detail: "too many orders" }, fields };
+    responses["/order"] = { status: 429, body: { detail: "too many orders" }, fields };
     return order();
   })();
   expect([message, retryAfterMs]).toEqual(["too many orders", 7 * 86_400_000]);

@@ -20,7 +20,7 @@ export interface AcmeAccount {
 export interface Challenge {
   readonly token: string;
   /** The response of http://HOST/.well-known/acme-challenge/TOKEN. */
-  readonly answer: string;
+  readonly keyAuthorization: string;
 }
 export interface OrderDeps {
   /** Resolves when every host at the edge answers them. */
@@ -49,7 +49,7 @@ const REQUEST_TIMEOUT_MS = 30_000;
 const REQUESTS_FOR_MS = 300_000;
 /** How often the authority is asked how far it is: for a minute in all. */
 const POLLS = { backoffAttempts: 10, backoffMin: 1_000, backoffMax: 10_000 } as const;
-const ANSWER_BYTES_MAX = 1_048_576;
+const RESPONSE_BYTES_MAX = 1_048_576;
 const RETRY_AFTER_MAX_MS = 7 * 86_400_000;
 
 export async function makeAccountKey(): Promise<string> {
@@ -93,11 +93,11 @@ export async function orderCertificate(
       throw new AcmeFailure("the authority asks for proofs of hosts that were not ordered");
     const open = (await client.getAuthorizations(order)).filter(({ status }) => status !== "valid");
     const challenges = open.map(httpChallenge);
-    const answers = challenges.map(async (one) => ({
+    const responses = challenges.map(async (one) => ({
       token: one.token,
-      answer: await client.getChallengeKeyAuthorization(one),
+      keyAuthorization: await client.getChallengeKeyAuthorization(one),
     }));
-    await publish(await Promise.all(answers));
+    await publish(await Promise.all(responses));
     const proofs = challenges.map(async (challenge) => {
       await client.completeChallenge(challenge);
       await client.waitForValidStatus(challenge);
@@ -126,10 +126,10 @@ function httpChallenge({ identifier, challenges }: Authorization) {
 type Package = typeof import("./acme-package.ts")["acme"];
 
 /** One at a time: the package has one set of options for all clients. */
-let turn: Promise<unknown> = Promise.resolve();
+let serial: Promise<unknown> = Promise.resolve();
 
 function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>): Promise<T> {
-  const done = turn.then(async () => {
+  const done = serial.then(async () => {
     const { acme } = await import("./acme-package.ts");
     const { defaults, interceptors } = acme.axios;
     // The package's own retries lose the reason if the authority did not answer. The order is tried again later.
@@ -148,7 +148,7 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
       return config;
     });
     defaults.timeout = REQUEST_TIMEOUT_MS;
-    defaults.maxContentLength = ANSWER_BYTES_MAX;
+    defaults.maxContentLength = RESPONSE_BYTES_MAX;
     defaults.maxRedirects = 0;
     defaults.httpsAgent = new Agent({ ca: [...rootCertificates, ...(roots ? [roots] : [])] });
     try {
@@ -159,7 +159,7 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
       throw new AcmeFailure(text, waitOf(retryAfter));
     }
   });
-  turn = done.catch(() => undefined); // its caller is told
+  serial = done.catch(() => undefined); // its caller is told
   return done;
 }
 

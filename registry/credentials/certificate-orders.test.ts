@@ -4,23 +4,19 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import {
-  type TestAuthority,
-  testAuthority,
-  testLeaf,
-} from "../../test/support/security/test-pki.ts";
+import { type TestCa, testCa, testLeaf } from "../../test/support/security/test-pki.ts";
 import { Vault } from "../ca/vault.ts";
 import { challengeOf, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import type { AccessChange } from "../store/store.ts";
 import { AcmeFailure, type orderCertificate } from "./acme-order.ts";
 import { CertificateOrders } from "./certificate-orders.ts";
-import { type Kept, SecretBook } from "./kept-secrets.ts";
 import type { Order } from "./renewal.ts";
+import { SecretCodec, type StoredCredential } from "./stored-secrets.ts";
 
 const DAY = 86_400_000;
 const SERVER = { directory: "https://acme.test/dir" };
-const book = new SecretBook(new Vault(new Uint8Array(32).fill(1)));
+const secretCodec = new SecretCodec(new Vault(new Uint8Array(32).fill(1)));
 
 /** The wall clock is real at first, since certificates are. */
 class Clock extends VirtualClock {
@@ -36,15 +32,15 @@ class Clock extends VirtualClock {
 
 let clock: Clock;
 let store: SqliteStore;
-let authority: TestAuthority;
+let ca: TestCa;
 /** Hosts of each order. */
-let asked: string[];
+let ordered: string[];
 let refusal: Error | undefined;
 /** The authority's certificates: names that differ from the order, and their lifetime. */
 let given: readonly string[] | undefined;
 let lifeMs: number;
 /** While the authority looks. */
-let whileAsked: () => Promise<unknown>;
+let duringValidation: () => Promise<unknown>;
 
 const change = (parts: Partial<AccessChange>) =>
   store.changeAccess(() =>
@@ -53,134 +49,143 @@ const change = (parts: Partial<AccessChange>) =>
       ...parts,
     }),
   );
-const place = (parts: Partial<Order> = {}) =>
+const putOrder = (parts: Partial<Order> = {}) =>
   change({
     putSecrets: [
-      book.seal(orderOf("shop"), {
+      secretCodec.seal(orderOf("shop"), {
         ...{ hosts: ["shop.example.com"], server: SERVER, atMs: 0, who: "ann" },
         ...parts,
       }),
     ],
   });
 const secrets = async () => (await store.access()).secrets;
-const certificate = async () => book.read<Kept>(await secrets(), secretOf("shop"))?.certificate;
+const certificate = async () =>
+  secretCodec.read<StoredCredential>(await secrets(), secretOf("shop"))?.certificate;
 
 const order: typeof orderCertificate = async (hosts, _server, { url }, { publish }) => {
-  asked.push(hosts.join());
-  await publish([{ token: "a-token-for-the-shop", answer: "yes" }]);
-  await whileAsked();
+  ordered.push(hosts.join());
+  await publish([{ token: "a-token-for-the-shop", keyAuthorization: "yes" }]);
+  await duringValidation();
   if (refusal !== undefined) throw refusal;
   const names = given ?? hosts;
-  const { certificates, keyPem } = await testLeaf(authority, names, lifeMs + clock.passedMs);
+  const { certificates, keyPem } = await testLeaf(ca, names, lifeMs + clock.passedMs);
   return { certificate: certificates.join(""), key: keyPem, accountUrl: url ?? "https://acme/1" };
 };
-const keeper = () =>
+const makeOrders = () =>
   new CertificateOrders({
-    ...{ store, book, order, clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
+    ...{
+      store,
+      secretCodec,
+      order,
+      clock,
+      timers: clock,
+      random: new SeededRandom(1),
+      log: SILENT_LOG,
+    },
     changeAccess: (compute) => store.changeAccess(compute),
     agents: () => [],
   });
 
 /** One look, and none later. */
-async function look(): Promise<void> {
-  const orders = keeper();
-  await orders.look();
+async function poll(): Promise<void> {
+  const orders = makeOrders();
+  await orders.reconcile();
   orders.stop();
 }
 
 beforeEach(async () => {
   clock = new Clock();
   store = new SqliteStore({ path: ":memory:", epoch: 1 });
-  authority = await testAuthority();
-  [asked, refusal, given, lifeMs] = [[], undefined, undefined, 90 * DAY];
-  whileAsked = () => Promise.resolve();
+  ca = await testCa();
+  [ordered, refusal, given, lifeMs] = [[], undefined, undefined, 90 * DAY];
+  duringValidation = () => Promise.resolve();
 });
 
 test("a certificate is ordered once, and again only in the last third of its life", async () => {
-  await place();
-  await look();
-  await look();
-  expect(asked).toEqual(["shop.example.com"]);
+  await putOrder();
+  await poll();
+  await poll();
+  expect(ordered).toEqual(["shop.example.com"]);
   expect((await certificate())?.names).toEqual(["shop.example.com"]);
   clock.pass(59 * DAY);
-  await look();
-  expect(asked).toHaveLength(1);
+  await poll();
+  expect(ordered).toHaveLength(1);
   clock.pass(6 * DAY);
-  await look();
-  expect(asked).toHaveLength(2);
+  await poll();
+  expect(ordered).toHaveLength(2);
   const audit = (await store.audit(9)).map(({ what }) => what);
   expect(audit[0]).toBe("get certificate for secret shop by ACME");
 });
 
 test("another host is a reason to order again, with the same account", async () => {
-  await place();
-  await look();
+  await putOrder();
+  await poll();
   const accounts = async () =>
     (await secrets()).filter(({ name }) => name.startsWith("account/")).length;
-  await place({ hosts: ["shop.example.com", "www.example.com"] });
-  await look();
-  expect(asked[1]).toBe("shop.example.com,www.example.com");
+  await putOrder({ hosts: ["shop.example.com", "www.example.com"] });
+  await poll();
+  expect(ordered[1]).toBe("shop.example.com,www.example.com");
   expect(await accounts()).toBe(1);
 });
 
 test("answers for the authority are there while it looks, and gone after it, also if it refuses", async () => {
-  const answers = async () =>
+  const challengeCount = async () =>
     (await secrets()).filter(({ name }) => name.startsWith(challengeOf("shop", ""))).length;
-  await place();
+  await putOrder();
   for (const outcome of [new AcmeFailure("no"), undefined]) {
     refusal = outcome;
     let seen = 0;
-    whileAsked = async () => {
-      seen = await answers();
+    duringValidation = async () => {
+      seen = await challengeCount();
     };
-    await look();
-    expect([seen, await answers()]).toEqual([1, 0]);
+    await poll();
+    expect([seen, await challengeCount()]).toEqual([1, 0]);
     clock.pass(DAY);
   }
 });
 
 test("after a refusal it waits longer each time, and as long as the authority says", async () => {
-  await place();
+  await putOrder();
   const waits: number[] = [];
   for (const retryAfterMs of [undefined, undefined, undefined, 2 * DAY]) {
     refusal = new AcmeFailure("rate limited", retryAfterMs);
-    await look();
-    const { failed } = book.read<Order>(await secrets(), orderOf("shop")) ?? {};
+    await poll();
+    const { failed } = secretCodec.read<Order>(await secrets(), orderOf("shop")) ?? {};
     expect(failed?.reason).toBe("rate limited");
     const waitMs = (failed?.nextMs ?? 0) - clock.wallMs();
     waits.push(waitMs / 60_000);
-    await look();
+    await poll();
     clock.pass(Math.ceil(waitMs));
   }
-  expect(asked).toHaveLength(4);
-  const [first = 0, second = 0, third = 0, said] = waits;
+  expect(ordered).toHaveLength(4);
+  const [first = 0, second = 0, third = 0, retryAfter] = waits;
   expect([first >= 1, second >= 5, third >= 25, third < 30]).toEqual([true, true, true, true]);
-  expect(said).toBe(2 * 24 * 60);
+  expect(retryAfter).toBe(2 * 24 * 60);
 });
 
 test("of two servers one orders, and an order that is deleted meanwhile leaves nothing", async () => {
-  await place();
+  await putOrder();
   let other: Promise<void> | undefined;
-  whileAsked = async () => {
-    other ??= look();
+  duringValidation = async () => {
+    other ??= poll();
     await other;
     await change({ removeSecrets: [orderOf("shop")] });
   };
-  await look();
-  expect(asked).toHaveLength(1);
+  await poll();
+  expect(ordered).toHaveLength(1);
   expect(await certificate()).toBeUndefined();
 });
 
 test("a certificate that would be due at once is refused, so that no authority is asked for ever", async () => {
   for (const wrong of [["other.example.com"], undefined]) {
-    await place();
+    await putOrder();
     given = wrong;
     lifeMs = wrong === undefined ? 600_000 : 90 * DAY;
-    const before = asked.length;
-    await look();
-    await look();
-    expect(asked).toHaveLength(before + 1);
-    const { failed } = book.read<Order>(await secrets(), orderOf("shop")) ?? {};
+    const before = ordered.length;
+    await poll();
+    await poll();
+    expect(ordered).toHaveLength(before + 1);
+    const { failed } = secretCodec.read<Order>(await secrets(), orderOf("shop")) ?? {};
     expect(failed?.reason).toContain(
       wrong === undefined ? "too soon to renew it" : "not for shop.example.com",
     );

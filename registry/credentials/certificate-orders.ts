@@ -19,19 +19,24 @@ import {
   makeAccountKey,
   type orderCertificate,
 } from "./acme-order.ts";
-import { type Account, accountOf, type Kept, type SecretBook } from "./kept-secrets.ts";
 import { hostsDue, type Order, renewalMs } from "./renewal.ts";
+import {
+  type Account,
+  accountOf,
+  type SecretCodec,
+  type StoredCredential,
+} from "./stored-secrets.ts";
 
 /** How often it is looked whether one is due. */
-export const LOOK_MS = 30_000;
+export const CHECK_MS = 30_000;
 /** Let's Encrypt lets an account fail five times an hour for each host. */
 const BACKOFF_MS = [60_000, 300_000, 1_500_000, 7_200_000, 21_600_000] as const;
 const CLAIM_MS = 600_000;
 /** Hosts at the edge that are not there by then are not waited for. */
-const SPREAD_MAX_MS = 15_000;
-const SPREAD_LOOK_MS = 50;
+const PROPAGATION_MAX_MS = 15_000;
+const PROPAGATION_POLL_MS = 50;
 /** As the audit names it. No operator can have this name. */
-const WHO = "server/acme";
+const AUTHOR = "server/acme";
 const REASON_CHARS_MAX = 512;
 
 export interface OrdersDeps {
@@ -40,7 +45,7 @@ export interface OrdersDeps {
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
-  readonly book: SecretBook;
+  readonly secretCodec: SecretCodec;
   agents(): readonly Pick<AgentStatus, "host" | "acked">[];
   readonly order: typeof orderCertificate;
   readonly clock: Clock;
@@ -60,15 +65,16 @@ export class CertificateOrders {
   }
 
   /** Now, and from time to time. Resolves when what is due was tried. */
-  look(): Promise<void> {
+  reconcile(): Promise<void> {
     this.#timer?.cancel();
     this.#work = this.#work.then(async () => {
       if (this.#isStopped) return;
-      await this.#lookOnce().catch((cause: unknown) =>
+      await this.#reconcileOnce().catch((cause: unknown) =>
         this.#deps.log.error("cannot look after ordered certificates", { cause: String(cause) }),
       );
       this.#timer?.cancel();
-      if (!this.#isStopped) this.#timer = this.#deps.timers.after(LOOK_MS, () => void this.look());
+      if (!this.#isStopped)
+        this.#timer = this.#deps.timers.after(CHECK_MS, () => void this.reconcile());
     });
     return this.#work;
   }
@@ -78,7 +84,7 @@ export class CertificateOrders {
     this.#timer?.cancel();
   }
 
-  async #lookOnce(): Promise<void> {
+  async #reconcileOnce(): Promise<void> {
     const state = await this.#deps.store.state();
     for (const { name: secret } of state.secrets) {
       const name = /^order\/(.+)$/.exec(secret)?.[1];
@@ -89,17 +95,17 @@ export class CertificateOrders {
 
   /** Hosts to order for; undefined: not now. */
   #dueOf(name: string, state: MeshState): readonly string[] | undefined {
-    const { book, clock } = this.#deps;
+    const { secretCodec, clock } = this.#deps;
     const nowMs = clock.wallMs();
-    const order = book.read<Order>(state.secrets, orderOf(name));
+    const order = secretCodec.read<Order>(state.secrets, orderOf(name));
     if (order === undefined) return undefined;
     if (Math.max(order.claimedUntilMs ?? 0, order.failed?.nextMs ?? 0) > nowMs) return undefined;
-    const { certificate } = book.read<Kept>(state.secrets, secretOf(name)) ?? {};
+    const { certificate } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
     return hostsDue(name, order, certificate, state, nowMs);
   }
 
   async #get(name: string, hosts: readonly string[]): Promise<void> {
-    const { book, clock, log, order: orderNow } = this.#deps;
+    const { secretCodec, clock, log, order: orderNow } = this.#deps;
     const order = await this.#claim(name);
     if (order === undefined) return; // another server is at it, or it was deleted
     try {
@@ -118,13 +124,22 @@ export class CertificateOrders {
       const flaw = certificate && flawOf(certificate, hosts, clock.wallMs());
       if (flaw !== undefined) throw new AcmeFailure(flaw);
       const authorities = order.authorities === undefined ? {} : { authorities: order.authorities };
-      const kept: Kept = { pair, certificate, ...authorities, atMs: clock.wallMs(), who: WHO };
+      const stored: StoredCredential = {
+        pair,
+        certificate,
+        ...authorities,
+        atMs: clock.wallMs(),
+        who: AUTHOR,
+      };
       const { claimedUntilMs: _, failed: __, isFirst: ___, ...rest } = order;
       await this.#end(name, this.#deps.changeAccess, {
         putSecrets: [
-          book.seal(secretOf(name), kept),
-          book.seal(orderOf(name), rest),
-          book.seal(accountOf(order.server), { keyPem: account.keyPem, url: got.accountUrl }),
+          secretCodec.seal(secretOf(name), stored),
+          secretCodec.seal(orderOf(name), rest),
+          secretCodec.seal(accountOf(order.server), {
+            keyPem: account.keyPem,
+            url: got.accountUrl,
+          }),
         ],
         what: [`get certificate for secret ${name} by ACME`],
       });
@@ -135,15 +150,15 @@ export class CertificateOrders {
   }
 
   async #claim(name: string): Promise<Order | undefined> {
-    const { book, clock, store } = this.#deps;
+    const { secretCodec, clock, store } = this.#deps;
     const nowMs = clock.wallMs();
     let claimed: Order | undefined;
     await store.changeAccess(({ secrets }) => {
       claimed = undefined;
-      const order = book.read<Order>(secrets, orderOf(name));
+      const order = secretCodec.read<Order>(secrets, orderOf(name));
       if (order === undefined || (order.claimedUntilMs ?? 0) > nowMs) return err("taken");
       claimed = order;
-      const claim = book.seal(orderOf(name), { ...order, claimedUntilMs: nowMs + CLAIM_MS });
+      const claim = secretCodec.seal(orderOf(name), { ...order, claimedUntilMs: nowMs + CLAIM_MS });
       return ok(changeOf({ putSecrets: [claim] }, nowMs));
     });
     return claimed;
@@ -151,13 +166,13 @@ export class CertificateOrders {
 
   /** Its key is stored before it is used: an account that is forgotten cannot be ended. */
   async #accountFor({ server }: Order): Promise<Account> {
-    const { book, clock, store } = this.#deps;
+    const { secretCodec, clock, store } = this.#deps;
     const secret = accountOf(server);
-    const known = book.read<Account>((await store.access()).secrets, secret);
+    const known = secretCodec.read<Account>((await store.access()).secrets, secret);
     if (known !== undefined) return known;
     const made: Account = { keyPem: await makeAccountKey() };
     await store.changeAccess(() =>
-      ok(changeOf({ putSecrets: [book.seal(secret, made)] }, clock.wallMs())),
+      ok(changeOf({ putSecrets: [secretCodec.seal(secret, made)] }, clock.wallMs())),
     );
     return made;
   }
@@ -167,10 +182,10 @@ export class CertificateOrders {
     hosts: readonly string[],
     challenges: readonly Challenge[],
   ): Promise<void> {
-    const { agents, book, changeAccess, clock, store, timers } = this.#deps;
+    const { agents, secretCodec, changeAccess, clock, store, timers } = this.#deps;
     if (challenges.length === 0) return;
-    const putSecrets = challenges.map(({ token, answer }) =>
-      book.seal(challengeOf(name, token), answer),
+    const putSecrets = challenges.map(({ token, keyAuthorization }) =>
+      secretCodec.seal(challengeOf(name, token), keyAuthorization),
     );
     const what = [`order certificate for secret ${name}: ${hosts.join(", ")}`];
     await changeAccess(() => ok(changeOf({ putSecrets, what }, clock.wallMs())));
@@ -178,13 +193,13 @@ export class CertificateOrders {
     const needed = [...credentialsByHost(await store.state())].filter(([, names]) =>
       names.has(name),
     );
-    const untilMs = clock.nowMs() + SPREAD_MAX_MS;
+    const untilMs = clock.nowMs() + PROPAGATION_MAX_MS;
     const isReady = (): boolean =>
       needed.every(([host]) =>
         agents().some((agent) => agent.host === host && (agent.acked?.version ?? 0) >= version),
       );
     while (!isReady() && clock.nowMs() < untilMs)
-      await new Promise<void>((resolve) => timers.after(SPREAD_LOOK_MS, resolve));
+      await new Promise<void>((resolve) => timers.after(PROPAGATION_POLL_MS, resolve));
   }
 
   /** Unless it was deleted meanwhile. Answers to challenges are not needed any more. */
@@ -203,11 +218,11 @@ export class CertificateOrders {
   }
 
   async #fail(name: string, order: Order, cause: unknown): Promise<void> {
-    const { book, clock, log, random, store } = this.#deps;
+    const { secretCodec, clock, log, random, store } = this.#deps;
     const tries = (order.failed?.tries ?? 0) + 1;
-    const backoffMs = BACKOFF_MS[Math.min(tries, BACKOFF_MS.length) - 1] ?? LOOK_MS;
-    const askedMs = cause instanceof AcmeFailure ? (cause.retryAfterMs ?? 0) : 0;
-    const waitMs = Math.max(askedMs, backoffMs * (1 + random.unit() / 10));
+    const backoffMs = BACKOFF_MS[Math.min(tries, BACKOFF_MS.length) - 1] ?? CHECK_MS;
+    const retryAfterMs = cause instanceof AcmeFailure ? (cause.retryAfterMs ?? 0) : 0;
+    const waitMs = Math.max(retryAfterMs, backoffMs * (1 + random.unit() / 10));
     const text = cause instanceof Error ? cause.message : "no reason given";
     const reason = text.replace(/\p{C}+/gu, " ").slice(0, REASON_CHARS_MAX);
     const nextMs = Math.round(clock.wallMs() + waitMs);
@@ -217,7 +232,7 @@ export class CertificateOrders {
     const { claimedUntilMs: _, ...rest } = order;
     const failed = { tries, nextMs, reason };
     await this.#end(name, (compute) => store.changeAccess(compute), {
-      putSecrets: [book.seal(orderOf(name), { ...rest, failed })],
+      putSecrets: [secretCodec.seal(orderOf(name), { ...rest, failed })],
     });
   }
 }
@@ -232,6 +247,6 @@ function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): 
 
 const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => ({
   ...{ putOperators: [], removeOperators: [], removeTokens: [], what: [] },
-  ...{ who: WHO, atMs },
+  ...{ who: AUTHOR, atMs },
   ...parts,
 });

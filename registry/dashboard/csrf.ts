@@ -23,7 +23,7 @@ export const CONTENT_SECURITY_POLICY = [
 ].join("; ");
 
 /** On every answer under /dashboard, refusals included. */
-export const guardFields: { readonly [name: string]: string } = {
+export const securityHeaders: { readonly [name: string]: string } = {
   "content-security-policy": CONTENT_SECURITY_POLICY,
   "cross-origin-opener-policy": "same-origin",
   "cross-origin-resource-policy": "same-origin",
@@ -33,9 +33,9 @@ export const guardFields: { readonly [name: string]: string } = {
   "x-frame-options": "DENY",
 };
 
-export const guarded = createMiddleware<{ Bindings: Bindings }>(async (c, next) => {
+export const withSecurityHeaders = createMiddleware<{ Bindings: Bindings }>(async (c, next) => {
   await next();
-  for (const [name, value] of Object.entries(guardFields)) c.header(name, value);
+  for (const [name, value] of Object.entries(securityHeaders)) c.header(name, value);
   if (!c.res.headers.has("cache-control")) c.header("cache-control", "no-store");
 });
 

@@ -22,19 +22,19 @@ const RESTING_SKIPS = 4;
 /** Open pages; one more is told to try later. */
 export const LIVE_MAX = 64;
 /** The page is no list of all: `meshctl rollout status` is. */
-const ROLLOUTS_SHOWN_MAX = 50;
+const ROLLOUTS_LISTED_MAX = 50;
 const MESSAGE_BYTES_MAX = 1_024;
 /** A page that takes no more than this misses pushes until it does. */
 const UNSENT_BYTES_MAX = 1_048_576;
 
 /** WebSocket close codes of ours. */
-export const LIVE_CLOSE = { nonsense: 4400, loggedOut: 4401, stranger: 4403 } as const;
+export const LIVE_CLOSE = { badMessage: 4400, loggedOut: 4401, badCsrf: 4403 } as const;
 /** For the first message. */
 const OPENING_MS = 10_000;
 
 export const isLive = ({ url }: IncomingMessage): boolean => url === LIVE_PATH;
 
-export interface LiveDeps {
+export interface LiveFeedDeps {
   readonly sessions: OperatorSessions;
   readonly hub: Hub;
   graph(windowSeconds: number): Promise<{ graph: GraphView; connected: number }>;
@@ -53,13 +53,13 @@ interface Viewer {
   skips: number;
 }
 
-export class Live {
-  readonly #deps: LiveDeps;
+export class LiveFeed {
+  readonly #deps: LiveFeedDeps;
   readonly #server = new WebSocketServer({ noServer: true, maxPayload: MESSAGE_BYTES_MAX });
   readonly #viewers = new Set<Viewer>();
   #timer: Timer | undefined;
 
-  constructor(deps: LiveDeps) {
+  constructor(deps: LiveFeedDeps) {
     this.#deps = deps;
   }
 
@@ -71,7 +71,7 @@ export class Live {
   }
 
   /** Pages whose operator's token has ended are closed now, not at the next push. */
-  lookAgain(): void {
+  recheckSessions(): void {
     if (this.#viewers.size > 0) this.#pushSoon(0);
   }
 
@@ -103,17 +103,17 @@ export class Live {
     const { ws } = viewer;
     this.#viewers.add(viewer);
     ws.on("message", (data, isBinary) => {
-      const asked = isBinary ? undefined : parseMessage(String(data));
-      if (asked === undefined) return ws.close(LIVE_CLOSE.nonsense, "not a window");
-      if (viewer.windowSeconds === undefined && !areEqualTexts(viewer.csrf, asked.csrf))
-        return ws.close(LIVE_CLOSE.stranger, "not this server's page");
-      viewer.windowSeconds = asked.windowSeconds;
-      viewer.isResting = asked.isResting;
+      const message = isBinary ? undefined : parseMessage(String(data));
+      if (message === undefined) return ws.close(LIVE_CLOSE.badMessage, "not a window");
+      if (viewer.windowSeconds === undefined && !areEqualTexts(viewer.csrf, message.csrf))
+        return ws.close(LIVE_CLOSE.badCsrf, "not this server's page");
+      viewer.windowSeconds = message.windowSeconds;
+      viewer.isResting = message.isResting;
       viewer.skips = 0;
       this.#pushSoon(0);
     });
     const opening = this.#deps.timers.after(OPENING_MS, () => {
-      if (viewer.windowSeconds === undefined) ws.close(LIVE_CLOSE.nonsense, "silent");
+      if (viewer.windowSeconds === undefined) ws.close(LIVE_CLOSE.badMessage, "silent");
     });
     ws.on("error", () => ws.terminate());
     const stopPinging = keepAlive(ws, this.#deps.timers);
@@ -146,9 +146,9 @@ export class Live {
       if (windowSeconds === undefined || ws.bufferedAmount > UNSENT_BYTES_MAX) return;
       if (viewer.skips-- > 0) return;
       viewer.skips = viewer.isResting ? RESTING_SKIPS : 0;
-      const asked = texts.get(windowSeconds) ?? this.#textOf(windowSeconds);
-      texts.set(windowSeconds, asked);
-      const text = await asked;
+      const pending = texts.get(windowSeconds) ?? this.#textOf(windowSeconds);
+      texts.set(windowSeconds, pending);
+      const text = await pending;
       // A page that has changed its window meanwhile has a push of its own.
       if (viewer.windowSeconds === windowSeconds) ws.send(text, () => undefined); // a connection that is gone tells by its close
     });
@@ -167,7 +167,7 @@ export class Live {
     const { latest } = this.#deps.hub;
     const hosts = latest?.facts.hostCount ?? 0;
     const mesh = { version: latest?.position.version ?? 0, hosts, connected };
-    const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_SHOWN_MAX);
+    const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_LISTED_MAX);
     return JSON.stringify({ graph, mesh, rollouts } satisfies LiveView);
   }
 }

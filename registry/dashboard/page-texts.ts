@@ -4,27 +4,27 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 
-const place = (file: string): string => `${import.meta.dirname}/page/${file}`;
+const pathOf = (file: string): string => `${import.meta.dirname}/page/${file}`;
 /** `npm ci` brings it. */
 const BUNDLER = `${import.meta.dirname}/../../node_modules/.bin/bun`;
 
 export function bundled(entry: string): string {
-  const words = ["build", "--target=browser", "--minify", place(entry)];
+  const args = ["build", "--target=browser", "--minify", pathOf(entry)];
   const bundler = process.versions.bun === undefined ? BUNDLER : process.execPath;
   if (!existsSync(bundler)) {
     throw new Error(`the dashboard's script cannot be made: there is no ${bundler}; run npm ci`);
   }
-  return execFileSync(bundler, words, {
+  return execFileSync(bundler, args, {
     encoding: "utf8",
     env: { ...process.env, BUN_BE_BUN: "1" },
   });
 }
 
-export const textOf = (file: string): string => readFileSync(place(file), "utf8");
+export const textOf = (file: string): string => readFileSync(pathOf(file), "utf8");
 
 /** Every style sheet of the page. page.css is last, because its rules for narrow windows override the others. */
 export function styles(): string {
-  const others = readdirSync(place("")).filter((file) => /(?<!^page)\.css$/.test(file));
+  const others = readdirSync(pathOf("")).filter((file) => /(?<!^page)\.css$/.test(file));
   const charts = "../../../node_modules/uplot/dist/uPlot.min.css";
   return [charts, ...others.sort(), "page.css"].map(textOf).join("");
 }

@@ -16,7 +16,7 @@ import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { Mesh } from "../changes/mesh.ts";
 import { namespaceOf, refusalPage, refusalRows } from "../diagnose/denial-view.ts";
-import type { Refusal, Refusals } from "../diagnose/denials.ts";
+import type { DenialCollector, Refusal } from "../diagnose/denials.ts";
 import { compiledOn, decisionShareOf, findDecision } from "../diagnose/find-decision.ts";
 import { isOwnDecision } from "../diagnose/recall.ts";
 import {
@@ -24,9 +24,9 @@ import {
   meshRecordings,
   meshRefusals,
   recordingShareOf,
-  recordingsQuestion,
+  recordingsQuery,
   refusalElsewhere,
-  refusalQuestion,
+  refusalQuery,
   roundShareOf,
 } from "../diagnose/recorder-share.ts";
 import type { Recordings } from "../diagnose/recordings.ts";
@@ -45,7 +45,7 @@ export interface RecorderDeps {
   readonly hub: Hub;
   readonly mesh: Pick<Mesh, "settings" | "changeAccess">;
   readonly recordings: Recordings;
-  readonly refusals: Refusals;
+  readonly refusals: DenialCollector;
   readonly others: OtherServers;
   readonly sessions: OperatorSessions;
   readonly limits: Limits;
@@ -55,7 +55,7 @@ export interface RecorderDeps {
 
 type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly Role[] } };
 
-const NOT_KEPT =
+const NO_SUCH_RECORDING =
   "there is no such recording: a server records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
 
 export function recorderRoutes(deps: RecorderDeps) {
@@ -75,7 +75,7 @@ export function recorderRoutes(deps: RecorderDeps) {
       const { recording, missing } = await meshRecording(deps, id, edge);
       const { latest } = hub;
       if (recording === undefined || latest === undefined)
-        return refuse(c, 404, "not_found", [NOT_KEPT, ...missing].join(". "));
+        return refuse(c, 404, "not_found", [NO_SUCH_RECORDING, ...missing].join(". "));
       const viewing = { roles: c.get("roles"), latest, mesh: mesh.settings, atMs: clock.wallMs() };
       const page: RecordingPage = { ...recordingPage(recording, viewing), missing };
       return page.calls.length > 0 ? audited(c, page) : c.json(page);
@@ -103,12 +103,12 @@ export function recorderRoutes(deps: RecorderDeps) {
 
 /** What other servers may ask. The answers hold only this server's own data. */
 export const recorderTopics = (deps: RecorderDeps) => ({
-  recordings: topic(recordingsQuestion, ({ edge }) => recordingShareOf(deps.recordings, edge)),
+  recordings: topic(recordingsQuery, ({ edge }) => recordingShareOf(deps.recordings, edge)),
   refusals: topic(z.strictObject({}), async () =>
     roundShareOf(await deps.refusals.readWithin(AGENTS_WITHIN_MS, deps.timers)),
   ),
-  decision: topic(refusalQuestion, ({ id }) => decisionShareOf(deps.hub, id)),
-  refusal: topic(refusalQuestion, async ({ id }) => {
+  decision: topic(refusalQuery, ({ id }) => decisionShareOf(deps.hub, id)),
+  refusal: topic(refusalQuery, async ({ id }) => {
     const found = await findRefusal(deps, deps.refusals, id);
     return found.ok ? [found.value] : [];
   }),
@@ -135,7 +135,7 @@ const onlySessions = ({ sessions, limits }: RecorderDeps) =>
 /** The server's own copies come first, because the host may have dropped the decision. The error says what to do. */
 async function findRefusal(
   { hub, mesh, recordings }: RecorderDeps,
-  refusals: Refusals,
+  refusals: DenialCollector,
   id: string,
 ): Promise<Result<Refusal, string>> {
   const recorded = recordings.all
@@ -143,8 +143,8 @@ async function findRefusal(
     .flatMap(({ host, calls }) =>
       calls.flatMap(({ decision: record }) => (record ? { host, record } : [])),
     );
-  const kept = [...refusals.last, ...recorded.reverse()].find(({ record }) => record.id === id);
-  if (kept !== undefined) return ok(kept);
+  const cached = [...refusals.last, ...recorded.reverse()].find(({ record }) => record.id === id);
+  if (cached !== undefined) return ok(cached);
   const found = await findDecision({ hub, mesh: mesh.settings }, id);
   if (!found.ok) return err(`${found.error.message}: ${found.error.next}`);
   const { host, record } = found.value;

@@ -11,7 +11,7 @@ import { assert } from "../../agent/base/assert.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
-import type { LoginBook } from "../auth/session-store.ts";
+import type { SessionStore } from "../auth/session-store.ts";
 import { bounded, readBody, refuse } from "../http/errors.ts";
 import type { Bindings } from "../http/peer.ts";
 import type { AdoptionDeps } from "../http/routes/adoption.ts";
@@ -23,12 +23,12 @@ import {
   refuseLogin,
   withinLoginBudget,
 } from "../http/routes/login.ts";
-import { NO_FACTS } from "../model/mesh-index.ts";
+import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import type { Store } from "../store/store.ts";
 import type { MeshTraffic } from "../traffic/mesh-traffic.ts";
 import type { TrafficSeries } from "../traffic/traffic-series.ts";
 import { ASSETS } from "./assets.ts";
-import { areEqualTexts, COOKIE, CSRF_FIELD, guarded, isSameOrigin } from "./csrf.ts";
+import { areEqualTexts, COOKIE, CSRF_FIELD, isSameOrigin, withSecurityHeaders } from "./csrf.ts";
 import {
   csrfOf,
   type OperatorSession,
@@ -44,7 +44,7 @@ export interface DashboardDeps extends ExplainDeps, AdoptionDeps, LoginRoutesDep
   readonly series: TrafficSeries;
   readonly traffic: MeshTraffic;
   readonly changes: ChangeIndex;
-  readonly people: LoginBook;
+  readonly userSessions: SessionStore;
   readonly store: Store;
   readonly sessions: OperatorSessions;
   readonly clock: Clock;
@@ -63,18 +63,18 @@ export function dashboardRoutes(deps: DashboardDeps) {
   }
   return new Hono<Env>()
     .get("/", (c) => c.redirect("/dashboard/"))
-    .use("/dashboard", guarded)
-    .use("/dashboard/*", guarded)
+    .use("/dashboard", withSecurityHeaders)
+    .use("/dashboard/*", withSecurityHeaders)
     .get("/dashboard", (c) => c.redirect("/dashboard/"))
     .route("/", pages)
     .route("/dashboard", sessionRoutes(deps))
     .route("/dashboard", providerRoutes(deps))
-    .get("/dashboard/service", (c) => serviceAnswer(c, deps))
-    .get("/dashboard/series", (c) => seriesAnswer(c, deps))
-    .get("/dashboard/proposal", (c) => proposalAnswer(c, deps))
+    .get("/dashboard/service", (c) => serviceResponse(c, deps))
+    .get("/dashboard/series", (c) => seriesResponse(c, deps))
+    .get("/dashboard/proposal", (c) => proposalResponse(c, deps))
     .get("/dashboard/explain", async (c) =>
       (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
-        ? refuseNobody(c)
+        ? rejectAnonymous(c)
         : explainEdge(c, deps),
     );
 }
@@ -82,7 +82,7 @@ export function dashboardRoutes(deps: DashboardDeps) {
 function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
   return new Hono<Env>()
     .post("/login", bounded(LOGIN_BYTES_MAX), async (c) => {
-      if (!cameFromOurPage(c)) return refuseStranger(c);
+      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
       const body = await readBody(c, loginBody);
       if (!body.ok) return body.error;
       const operator = await operatorOf(store, body.value.token.trim(), clock.wallMs());
@@ -93,42 +93,42 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
       // A token must open the page while Consul is away, too. The old session then ends by its time.
       await sessions.close(getCookie(c, COOKIE, "host")).catch(() => undefined);
       const { secret, session } = sessions.open(operator.value);
-      keepCookie(c, secret, SESSION_LIFETIME_MS);
+      setSessionCookie(c, secret, SESSION_LIFETIME_MS);
       log.info("an operator logged in to the page", { operator: operator.value.name });
-      return c.json(told(session));
+      return c.json(sessionView(session));
     })
     .post("/logout", async (c) => {
       const secret = getCookie(c, COOKIE, "host");
       const session = await sessions.find(secret);
-      if (session === undefined) return refuseNobody(c);
-      if (!cameFromOurPage(c) || !areEqualTexts(session.csrf, c.req.header(CSRF_FIELD)))
-        return refuseStranger(c);
+      if (session === undefined) return rejectAnonymous(c);
+      if (!isFromDashboard(c) || !areEqualTexts(session.csrf, c.req.header(CSRF_FIELD)))
+        return rejectCrossOrigin(c);
       deleteCookie(c, COOKIE, { prefix: "host", path: "/", secure: true });
       await sessions.close(secret);
       return c.json({});
     })
     .get("/session", async (c) => {
       const session = await sessions.find(getCookie(c, COOKIE, "host"));
-      return session === undefined ? refuseNobody(c) : c.json(told(session));
+      return session === undefined ? rejectAnonymous(c) : c.json(sessionView(session));
     });
 }
 
 /** The provider returns to the page itself, which posts the answer. So the cookie stays SameSite=Strict, and no route redirects. */
-function providerRoutes({ people, logins, limits, sessions, clock }: DashboardDeps) {
+function providerRoutes({ userSessions, logins, limits, sessions, clock }: DashboardDeps) {
   const budget = withinLoginBudget(limits);
   return new Hono<Env>()
     .get("/oidc", async (c) => {
-      const provider = await people.provider();
+      const provider = await userSessions.provider();
       return c.json(provider === undefined ? {} : { name: new URL(provider.issuer).hostname });
     })
     .get("/oidc/callback", (c) => c.html(ASSETS["/dashboard/"]?.body ?? ""))
     .post("/oidc/start", budget, async (c) => {
-      if (!cameFromOurPage(c)) return refuseStranger(c);
+      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
       const started = await logins.start({ origin: c.req.header("origin") ?? "" });
       return started.ok ? c.json(started.value) : refuseLogin(c, started.error);
     })
     .post("/oidc/finish", budget, bounded(OIDC_BODY_BYTES_MAX), async (c) => {
-      if (!cameFromOurPage(c)) return refuseStranger(c);
+      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
       const body = await readBody(c, finishBody);
       if (!body.ok) return body.error;
       const finished = await logins.finish(body.value, true, c.env.remoteAddress);
@@ -139,12 +139,12 @@ function providerRoutes({ people, logins, limits, sessions, clock }: DashboardDe
       );
       const { token, operator, expiresAtMs } = finished.value;
       await sessions.close(getCookie(c, COOKIE, "host"));
-      keepCookie(c, token, expiresAtMs - clock.wallMs());
-      return c.json(told({ operator, csrf: csrfOf(token), expiresAtMs }));
+      setSessionCookie(c, token, expiresAtMs - clock.wallMs());
+      return c.json(sessionView({ operator, csrf: csrfOf(token), expiresAtMs }));
     });
 }
 
-const keepCookie = (c: Context, secret: string, lifetimeMs: number): void =>
+const setSessionCookie = (c: Context, secret: string, lifetimeMs: number): void =>
   setCookie(c, COOKIE, secret, {
     prefix: "host",
     path: "/",
@@ -154,13 +154,13 @@ const keepCookie = (c: Context, secret: string, lifetimeMs: number): void =>
     maxAge: Math.floor(lifetimeMs / 1000),
   });
 
-async function serviceAnswer(
+async function serviceResponse(
   c: Context<Env>,
   { changes, hub, sessions, traffic }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
+  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const { connected } = await traffic.lastMinute();
-  const view = serviceView(hub.latest?.facts ?? NO_FACTS, {
+  const view = serviceView(hub.latest?.facts ?? EMPTY_MESH_INDEX, {
     host: c.req.query("host") ?? "",
     rootNamespace: ROOT_NAMESPACE,
     connectedHosts: [...connected],
@@ -170,11 +170,11 @@ async function serviceAnswer(
   return c.json(view satisfies ServiceView);
 }
 
-async function seriesAnswer(
+async function seriesResponse(
   c: Context<Env>,
   { series, hub, sessions }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
+  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
   if (range !== "hour" && range !== "day")
     return refuse(c, 400, "invalid_range", "range must be hour or day");
@@ -183,11 +183,11 @@ async function seriesAnswer(
   return c.json(series.view(range, service));
 }
 
-async function proposalAnswer(
+async function proposalResponse(
   c: Context<Env>,
   { store, sessions, observations, steps }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
+  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const state = await store.state();
   const view = observations.proposal(state);
   const stored = new Map(
@@ -206,20 +206,20 @@ async function proposalAnswer(
   return c.json({ ...view, adopted, steps: await steps.views() } satisfies ProposalPage);
 }
 
-const told = ({ operator, csrf, expiresAtMs }: OperatorSession) => ({
+const sessionView = ({ operator, csrf, expiresAtMs }: OperatorSession) => ({
   operator,
   csrf,
   expiresAtMs,
 });
 
-const cameFromOurPage = (c: Context): boolean =>
+const isFromDashboard = (c: Context): boolean =>
   isSameOrigin({
     origin: c.req.header("origin"),
     host: c.req.header("host"),
     fetchSite: c.req.header("sec-fetch-site"),
   });
 
-const refuseStranger = (c: Context): Response =>
+const rejectCrossOrigin = (c: Context): Response =>
   refuse(c, 403, "wrong_origin", "this request did not come from this server's own page");
-const refuseNobody = (c: Context): Response =>
+const rejectAnonymous = (c: Context): Response =>
   refuse(c, 401, "not_logged_in", "log in with an operator's token");

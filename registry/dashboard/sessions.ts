@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { isExpired, rolesOf, tokenHashOf } from "../auth/operator-token.ts";
-import type { LoginBook } from "../auth/session-store.ts";
+import type { SessionStore } from "../auth/session-store.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 
@@ -27,14 +27,14 @@ interface FoundSession extends OperatorSession {
   readonly roles: readonly Role[];
 }
 
-interface Kept extends OperatorSession {
+interface SessionEntry extends OperatorSession {
   readonly secretSha256: string;
   usedAtMs: number;
 }
 
 interface SessionsDeps {
   readonly store: Store;
-  readonly people: LoginBook;
+  readonly userSessions: SessionStore;
   readonly clock: Clock;
 }
 
@@ -44,7 +44,7 @@ export const csrfOf = (secret: string): string =>
 export class OperatorSessions {
   readonly #deps: SessionsDeps;
   /** By the hash of the cookie's secret; the one that was silent for longest comes first. */
-  readonly #sessions = new Map<string, Kept>();
+  readonly #sessions = new Map<string, SessionEntry>();
 
   constructor(deps: SessionsDeps) {
     this.#deps = deps;
@@ -53,12 +53,12 @@ export class OperatorSessions {
   /** Returns the cookie's secret. */
   open(operator: OperatorRecord): { readonly secret: string; readonly session: OperatorSession } {
     const nowMs = this.#deps.clock.nowMs();
-    for (const [hash, kept] of this.#sessions) {
-      if (this.#sessions.size < SESSIONS_MAX && this.#lives(kept, nowMs)) break;
+    for (const [hash, entry] of this.#sessions) {
+      if (this.#sessions.size < SESSIONS_MAX && this.#isAlive(entry, nowMs)) break;
       this.#sessions.delete(hash);
     }
     const secret = makeSecret();
-    const session: Kept = {
+    const session: SessionEntry = {
       operator: operator.name,
       csrf: csrfOf(secret),
       expiresAtMs: this.#deps.clock.wallMs() + SESSION_LIFETIME_MS,
@@ -73,28 +73,29 @@ export class OperatorSessions {
   async find(secret: string | undefined): Promise<FoundSession | undefined> {
     if (secret === undefined) return undefined;
     const hash = hashOfSecret(secret);
-    const kept = this.#sessions.get(hash);
-    if (kept === undefined) return this.#ofPerson(secret);
+    const entry = this.#sessions.get(hash);
+    if (entry === undefined) return this.#findOidcSession(secret);
     const nowMs = this.#deps.clock.nowMs();
     const operators = await this.#deps.store.operators();
     const operator = operators.find(
-      (one) => tokenHashOf(one) === kept.secretSha256 && !isExpired(one, this.#deps.clock.wallMs()),
+      (one) =>
+        tokenHashOf(one) === entry.secretSha256 && !isExpired(one, this.#deps.clock.wallMs()),
     );
     if (!this.#sessions.delete(hash)) return undefined; // logged out meanwhile
-    if (operator === undefined || !this.#lives(kept, nowMs)) return undefined;
-    kept.usedAtMs = nowMs;
-    this.#sessions.set(hash, kept);
-    return { ...kept, roles: rolesOf(operator) };
+    if (operator === undefined || !this.#isAlive(entry, nowMs)) return undefined;
+    entry.usedAtMs = nowMs;
+    this.#sessions.set(hash, entry);
+    return { ...entry, roles: rolesOf(operator) };
   }
 
   /** Rejects if the session is in the store, and the store is away. */
   async close(secret: string | undefined): Promise<void> {
     if (secret !== undefined && !this.#sessions.delete(hashOfSecret(secret)))
-      await this.#deps.people.end(secret);
+      await this.#deps.userSessions.end(secret);
   }
 
-  async #ofPerson(secret: string): Promise<FoundSession | undefined> {
-    const found = await this.#deps.people.find(secret, true);
+  async #findOidcSession(secret: string): Promise<FoundSession | undefined> {
+    const found = await this.#deps.userSessions.find(secret, true);
     if (!found.ok) return undefined;
     return {
       operator: found.value.name,
@@ -104,7 +105,7 @@ export class OperatorSessions {
     };
   }
 
-  #lives({ usedAtMs, expiresAtMs }: Kept, nowMs: number): boolean {
+  #isAlive({ usedAtMs, expiresAtMs }: SessionEntry, nowMs: number): boolean {
     return nowMs - usedAtMs < SESSION_IDLE_MS && this.#deps.clock.wallMs() < expiresAtMs;
   }
 }

@@ -5,14 +5,14 @@ import { getCookie } from "hono/cookie";
 import type { NamesPage } from "../../agent/api/operator/page-views.ts";
 import { refuse } from "../http/errors.ts";
 import type { Bindings } from "../http/peer.ts";
-import { answerBody } from "../http/routes/explain.ts";
-import { NO_FACTS } from "../model/mesh-index.ts";
+import { explainBody } from "../http/routes/explain.ts";
+import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { resourceNameOf } from "../model/resource-reach.ts";
-import { COOKIE, guarded } from "./csrf.ts";
+import { COOKIE, withSecurityHeaders } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { certificatesPage } from "./views/certificates-view.ts";
 import { type ChangesDeps, changePage, changesPage } from "./views/changes-view.ts";
-import { explainPage, questionOf } from "./views/explain-view.ts";
+import { explainPage, parseExplainQuery } from "./views/explain-view.ts";
 import { type HostsDeps, hostPage, hostsPage } from "./views/hosts-view.ts";
 import { type PoliciesDeps, policiesPage, resourcePage } from "./views/policies-view.ts";
 
@@ -23,7 +23,7 @@ const VERSION = /^[1-9]\d{0,14}$/;
 export function viewRoutes(deps: ViewDeps) {
   return new Hono<{ Bindings: Bindings }>()
     .basePath("/dashboard/views")
-    .use(guarded, async (c, next) =>
+    .use(withSecurityHeaders, async (c, next) =>
       (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
         ? refuse(c, 401, "not_logged_in", "log in with an operator's token")
         : next(),
@@ -47,8 +47,8 @@ export function viewRoutes(deps: ViewDeps) {
       const { text = "", before, all } = c.req.query();
       if (before !== undefined && !VERSION.test(before))
         return refuse(c, 400, "invalid_query", "before must be a version");
-      const question = { text, before: Number(before ?? Infinity), isAll: all === "1" };
-      return send(c, await changesPage(question, deps));
+      const criteria = { text, before: Number(before ?? Infinity), isAll: all === "1" };
+      return send(c, await changesPage(criteria, deps));
     })
     .get("/change", async (c) => {
       const version = c.req.query("version") ?? "";
@@ -57,13 +57,13 @@ export function viewRoutes(deps: ViewDeps) {
     })
     .get("/explain", (c) => {
       const query = new URL(c.req.url).searchParams;
-      const question = questionOf(query);
-      if (!question.ok) return refuse(c, 400, "invalid_question", question.error);
-      const answer = answerBody(c, deps, question.value);
-      return answer.ok ? send(c, explainPage(answer.value, query)) : answer.error;
+      const criteria = parseExplainQuery(query);
+      if (!criteria.ok) return refuse(c, 400, "invalid_question", criteria.error);
+      const result = explainBody(c, deps, criteria.value);
+      return result.ok ? send(c, explainPage(result.value, query)) : result.error;
     })
     .get("/names", (c) => {
-      const { services, workloads, resources: all } = deps.hub.latest?.facts ?? NO_FACTS;
+      const { services, workloads, resources: all } = deps.hub.latest?.facts ?? EMPTY_MESH_INDEX;
       const names = [
         ...services.keys(),
         ...[...workloads].map((one) => `${one.namespace}/${one.name}`),
@@ -81,12 +81,12 @@ const found = (c: Context, page: object | undefined, otherwise: string): Respons
   page === undefined ? refuse(c, 404, "not_found", otherwise) : send(c, page);
 
 /** Marks that reorder or break the text around them. JSON.stringify has escaped the other control characters. */
-const STEERING = /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
+const SPOOFING_CHARS = /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
 
 /** Writes those marks out as `\u202e`, so that a host's or author's text cannot pose as another. */
 function send(c: Context, page: object): Response {
   const text = JSON.stringify(page).replace(
-    STEERING,
+    SPOOFING_CHARS,
     (mark) => `\\\\u${mark.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
   return c.body(text, 200, { "content-type": "application/json" });

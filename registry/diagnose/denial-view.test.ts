@@ -5,7 +5,7 @@ import { authorizeRequest } from "../../agent/policy/authz/authorize.ts";
 import { documentOf } from "../../test/support/server/pushed-mesh.ts";
 import { identityOf, RecordedMesh, refusalOf } from "../../test/support/server/recorded-mesh.ts";
 import { refusalPage, refusalRows } from "./denial-view.ts";
-import { REFUSALS_PER_KIND_MAX, Refusals } from "./denials.ts";
+import { DenialCollector, REFUSALS_PER_KIND_MAX } from "./denials.ts";
 import { compiledOn } from "./find-decision.ts";
 
 let mesh: RecordedMesh;
@@ -93,12 +93,12 @@ test("a scanner hides no other refusal, forged ones are dropped, and paths need 
   );
   const block = refusalOf("GET", "/block", { from: { address: "0.0.0.0/0" } });
   const real = refusalOf("GET", "/real", { times: 2 });
-  mesh.answer = (host) => (host === "vm1" ? [real] : [block, ...scans, real, real]);
+  mesh.reply = (host) => (host === "vm1" ? [real] : [block, ...scans, real, real]);
   const { hub, clock } = mesh;
-  const asked = { latest: hub.latest, watch: hub.watch, connectedHosts: ["vm1", "vm2"] };
-  const gathered = new Refusals(asked, clock);
+  const hubView = { latest: hub.latest, watch: hub.watch, connectedHosts: ["vm1", "vm2"] };
+  const gathered = new DenialCollector(hubView, clock);
   const [{ refusals, isCut }] = await Promise.all([gathered.read(), gathered.read()]);
-  expect([isCut, mesh.asked]).toEqual([true, ["vm1", "vm2"]]);
+  expect([isCut, mesh.queried]).toEqual([true, ["vm1", "vm2"]]);
   const rows = refusalRows(refusals, ["tap:bank"]);
   expect(rows).toHaveLength(REFUSALS_PER_KIND_MAX + 1);
   expect(rows[0]).toMatchObject({ lastAtMs: clock.wallMs(), call: { path: "/scan/0" } });

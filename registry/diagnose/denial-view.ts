@@ -4,11 +4,11 @@ import { stringify } from "yaml";
 import { mayTap, type Role, tapperOf } from "../../agent/api/operator/roles.ts";
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "../../agent/api/session/recordings.ts";
-import { refusalText } from "../../agent/policy/explain/denial-messages.ts";
-import { byPolicies } from "../../agent/policy/explain/explain-decision.ts";
+import { denialMessage } from "../../agent/policy/explain/denial-messages.ts";
+import { explainRecord } from "../../agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "../../agent/policy/local-workload.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
-import { inert } from "./recall.ts";
+import { sanitized } from "./recall.ts";
 
 /** The namespace whose tap role shows the call. `*`: it reached no workload. */
 export const namespaceOf = ({ to }: DecisionRecord): string => to.workload?.split("/")[0] ?? "*";
@@ -33,8 +33,8 @@ export function refusalPage(
   const { role: _, ...row } = rowOf(refusal);
   const known = { ...row, atMs, call: callOf(refusal), edits: [] };
   if (record.cause === "connection" || record.cause === "authentication")
-    return { ...known, notes: [refusalText(record.by).next ?? []].flat() };
-  const now = workload && byPolicies(record, workload, true);
+    return { ...known, notes: [denialMessage(record.by).next ?? []].flat() };
+  const now = workload && explainRecord(record, workload, true);
   if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
   if (now.verdict === "allowed" && now.steps.some(({ outcome }) => outcome === "unknown"))
     return { ...known, notes: ["the decision depends on a value that the agent did not keep"] };
@@ -57,18 +57,18 @@ export function reasonOf({ cause, by, version }: DecisionRecord): string {
     peer_authentication: `PeerAuthentication is STRICT ${then}, and the caller used plaintext`,
     rate_limit: `RateLimit ${by} was exhausted`,
     concurrency: `ConcurrencyLimit ${by} was exhausted`,
-    authentication: refusalText(by).reason,
-    connection: refusalText(by).reason,
+    authentication: denialMessage(by).reason,
+    connection: denialMessage(by).reason,
   };
-  return inert(reasons[cause]);
+  return sanitized(reasons[cause]);
 }
 
 function rowOf({ record }: Refusal): RefusalRow {
   const { from, to, cause, times, lastAtMs } = record;
   return {
-    identity: from.identity && inert(from.identity),
+    identity: from.identity && sanitized(from.identity),
     workload: to.workload,
-    service: to.service && inert(to.service),
+    service: to.service && sanitized(to.service),
     ...{ cause, times, lastAtMs },
     reason: reasonOf(record),
     role: tapperOf(namespaceOf(record)),
@@ -78,8 +78,8 @@ function rowOf({ record }: Refusal): RefusalRow {
 const callOf = ({ host, record: { id, from, to, request } }: Refusal): RefusedCall => ({
   ...{ id, host },
   fromAddress: from.address,
-  toAddress: inert(to.address),
+  toAddress: sanitized(to.address),
   port: to.port,
-  method: request && inert(request.method),
-  path: request && inert(request.path),
+  method: request && sanitized(request.method),
+  path: request && sanitized(request.path),
 });

@@ -1,11 +1,11 @@
 // The refusals of all hosts, for the page (record 93). Hosts are asked only while a page asks, and all pages share one round.
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
-import { type HostGap, RECALL_LINES_MAX } from "../../agent/api/session/recordings.ts";
+import { type HostGap, RECORDING_LINES_MAX } from "../../agent/api/session/recordings.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { interleave } from "../../agent/base/interleave.ts";
 import { err, type Result } from "../../agent/base/result.ts";
 import type { Hub } from "../push/hub.ts";
-import { type Asked, recallRefusals } from "./recall.ts";
+import { type RecallHub, recallRefusals } from "./recall.ts";
 
 const WITHIN_MS = 3_600_000;
 /** Of all hosts in one round. Each host gets an equal share, and at least LINES_PER_HOST_MIN. */
@@ -40,23 +40,23 @@ export const kindOf = ({ record: { cause, by, from, to } }: Refusal): string =>
 const callOf = ({ record: { from, to, request } }: Refusal): string =>
   JSON.stringify([from.identity ?? from.address, to.port, request?.method, request?.path]);
 
-type Answer = Result<DecisionRecord[], string>;
+type Reply = Result<DecisionRecord[], string>;
 
-interface Asking {
+interface PendingRound {
   readonly linesMax: number;
   /** By host. Filled in as the agents answer. */
-  readonly answers: ReadonlyMap<string, Answer>;
+  readonly replies: ReadonlyMap<string, Reply>;
 }
 
-export class Refusals {
-  readonly #hub: Asked & Pick<Hub, "connectedHosts">;
+export class DenialCollector {
+  readonly #hub: RecallHub & Pick<Hub, "connectedHosts">;
   readonly #clock: Clock;
-  #round: (Asking & { readonly whole: Promise<Round> }) | undefined;
+  #round: (PendingRound & { readonly whole: Promise<Round> }) | undefined;
   #freshUntilMs = 0;
   /** Of the last round. */
   last: readonly Refusal[] = [];
 
-  constructor(hub: Asked & Pick<Hub, "connectedHosts">, clock: Clock) {
+  constructor(hub: RecallHub & Pick<Hub, "connectedHosts">, clock: Clock) {
     this.#hub = hub;
     this.#clock = clock;
   }
@@ -74,40 +74,40 @@ export class Refusals {
     return whole ?? this.#roundOf(round);
   }
 
-  #current(): Asking & { readonly whole: Promise<Round> } {
+  #current(): PendingRound & { readonly whole: Promise<Round> } {
     const nowMs = this.#clock.nowMs();
     if (this.#round !== undefined && nowMs < this.#freshUntilMs) return this.#round;
     const hosts = this.#hub.connectedHosts;
     this.#freshUntilMs = nowMs + FRESH_MS + hosts.length * FRESH_MS_PER_HOST;
     const share = Math.max(LINES_PER_HOST_MIN, Math.floor(LINES_MAX / hosts.length));
-    const linesMax = Math.min(RECALL_LINES_MAX, share);
-    const answers = new Map<string, Answer>();
-    const asked = hosts.map(async (host) => {
-      answers.set(host, err("its agent has not answered yet"));
-      answers.set(host, await recallRefusals(this.#hub, host, { withinMs: WITHIN_MS, linesMax }));
+    const linesMax = Math.min(RECORDING_LINES_MAX, share);
+    const replies = new Map<string, Reply>();
+    const queries = hosts.map(async (host) => {
+      replies.set(host, err("its agent has not answered yet"));
+      replies.set(host, await recallRefusals(this.#hub, host, { withinMs: WITHIN_MS, linesMax }));
     });
-    const whole = Promise.all(asked).then(() => this.#roundOf({ linesMax, answers }));
-    this.#round = { linesMax, answers, whole };
+    const whole = Promise.all(queries).then(() => this.#roundOf({ linesMax, replies }));
+    this.#round = { linesMax, replies, whole };
     return this.#round;
   }
 
-  #roundOf({ linesMax, answers }: Asking): Round {
+  #roundOf({ linesMax, replies }: PendingRound): Round {
     const wallMs = this.#clock.wallMs();
-    const byHost = [...answers].map(([host, answer]) =>
-      (answer.ok ? answer.value : []).map((record) => ({
+    const byHost = [...replies].map(([host, reply]) =>
+      (reply.ok ? reply.value : []).map((record) => ({
         host,
         record: { ...record, lastAtMs: Math.max(0, Math.min(record.lastAtMs, wallMs)) },
       })),
     );
     const { refusals, isCut } = mergedRound(byHost);
     this.last = refusals;
-    const gaps = [...answers].flatMap(([host, answer]) =>
-      answer.ok ? [] : [{ host, error: answer.error }],
+    const gaps = [...replies].flatMap(([host, reply]) =>
+      reply.ok ? [] : [{ host, error: reply.error }],
     );
     return {
       refusals: this.last,
       isCut: isCut || byHost.some(({ length }) => length >= linesMax),
-      hostsAnswered: answers.size - gaps.length,
+      hostsAnswered: replies.size - gaps.length,
       gaps: gaps.slice(0, GAPS_MAX),
     };
   }

@@ -4,10 +4,10 @@
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
 import { compileWorkloadsOf } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import type { Directory } from "../../agent/policy/explain/directory.ts";
-import { SLOTS_MAX } from "../changes/check-compiles.ts";
-import type { MeshFacts } from "../model/mesh-index.ts";
+import { SLOTS_MAX } from "../changes/compile-hosts.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 import type { Publication } from "../model/units.ts";
 
 /** Of one version; hosts are compiled when they are asked for, once each. */
@@ -38,7 +38,7 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
   };
 }
 
-function backing(facts: MeshFacts, service: string): Set<string> {
+function backing(facts: MeshIndex, service: string): Set<string> {
   const names = new Set<string>();
   for (const { hasAgent, namespace, workload } of facts.endpointsOf(service))
     if (hasAgent) names.add(`${namespace}/${workload}`);
@@ -58,6 +58,6 @@ const compileFor = (publication: Publication, mesh: MeshSettings, name: string) 
     resources: publication.resourcesFor(name),
     services: [...publication.facts.services.values()],
     endpoints: publication.facts.endpoints,
-    slots: new SlotBook(0, SLOTS_MAX).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(0, SLOTS_MAX).draft(),
+    ports: new PortAllocator().draft(),
   });

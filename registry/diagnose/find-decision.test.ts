@@ -6,33 +6,33 @@ import type {
   OperatorResponse,
 } from "../../agent/api/operator/operator-api.ts";
 import {
-  type DecisionAnswer,
+  type DecisionResponse,
   hostTag,
   SPEAKS_DECISIONS,
 } from "../../agent/api/session/decisions.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { DecisionBook } from "../../agent/observe/logs/denial-log.ts";
+import { DenialLog } from "../../agent/observe/logs/denial-log.ts";
 import type { Authorization } from "../../agent/policy/authorization-rules.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { serverWorkload, snapshot } from "../../test/support/mesh/mesh-fixture.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { documentOf } from "../../test/support/server/pushed-mesh.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 import type { Position } from "../store/store.ts";
 
 let mesh: ReportingMesh;
-const decision = (id: string) => mesh.ask<DecisionAnswer>("GET", `/v1/decisions/${id}`);
+const decision = (id: string) => mesh.request<DecisionResponse>("GET", `/v1/decisions/${id}`);
 const idOf = (host: string): string => `${hostTag(host)}-0a1b2-c`;
 
-const NOBODY: Authorization = { deny: [], allow: [{ policy: "default/told", rules: [] }] };
+const DENY_ALL: Authorization = { deny: [], allow: [{ policy: "default/told", rules: [] }] };
 
 /** As the agent of `web`'s host would answer that ran these policies. */
-function answerOf(host: string, position: Position, authorization = NOBODY): DecisionAnswer {
+function replyOf(host: string, position: Position, authorization = DENY_ALL): DecisionResponse {
   const workload = serverWorkload({ name: "web", authorization });
-  const book = new DecisionBook({ nonce: 1, hashSeed: 1 }, { wallMs: () => 1, log: SILENT_LOG });
-  book.follow(host, position);
-  const id = book.note({
+  const denials = new DenialLog({ nonce: 1, hashSeed: 1 }, { wallMs: () => 1, log: SILENT_LOG });
+  denials.update(host, position);
+  const id = denials.record({
     cause: "authorization",
     by: "default/told",
     caller: { identity: "spiffe://mesh.test/ns/default/sa/client", address: "10.0.0.1" },
@@ -47,7 +47,7 @@ function answerOf(host: string, position: Position, authorization = NOBODY): Dec
       header: () => undefined,
     },
   });
-  const found = book.find(id);
+  const found = denials.find(id);
   if (found === undefined) throw new Error("gone");
   const record = { ...found.record, id: idOf(host) };
   return explainDecision(
@@ -58,15 +58,15 @@ function answerOf(host: string, position: Position, authorization = NOBODY): Dec
 const webPorts = serverWorkload().ports.map((port) => ({ ...port, appPort: 20_000 }));
 
 /** Asks the server, and answers in the host's place. */
-async function told(answer: DecisionAnswer) {
-  const asked = decision(idOf("vm1"));
-  const { turn } = await mesh.question("vm1");
-  mesh.agent("vm1").say({ type: "decision", turn, answer });
-  return (await asked).body;
+async function lookUpWith(reply: DecisionResponse) {
+  const pending = decision(idOf("vm1"));
+  const { turn } = await mesh.nextDecisionQuery("vm1");
+  mesh.agent("vm1").send({ type: "decision", turn, answer: reply });
+  return (await pending).body;
 }
 
 const position = async (): Promise<Position> => {
-  const { epoch, version } = (await mesh.ask<Position>("GET", "/v1/status")).body;
+  const { epoch, version } = (await mesh.request<Position>("GET", "/v1/status")).body;
   return { epoch, version };
 };
 
@@ -76,7 +76,7 @@ beforeAll(async () => {
   await mesh.declare("vm2", "shop");
   await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
   // The first reading makes a version for the audit. It comes early, so that vm1 runs the newest number in the tests.
-  await told(answerOf("vm1", await position()));
+  await lookUpWith(replyOf("vm1", await position()));
   await mesh.apply([
     {
       apiVersion: "security.istio.io/v1",
@@ -90,9 +90,9 @@ beforeAll(async () => {
 afterAll(() => mesh.close());
 
 test("the host that made it is asked, under its certified name, and what policies say of it is the server's own word", async () => {
-  const answer = answerOf("vm1", await position());
-  expect(answer.explanation?.admit).toHaveLength(1);
-  const body = await told({ ...answer, host: "somebody-else" });
+  const reply = replyOf("vm1", await position());
+  expect(reply.explanation?.admit).toHaveLength(1);
+  const body = await lookUpWith({ ...reply, host: "somebody-else" });
   expect(body).toMatchObject({ host: "vm1", record: { by: "default/told" } });
   expect(body.explanation?.steps.map(({ name }) => name)).toEqual([undefined, "default/real"]);
   expect(body.explanation?.admit).toMatchObject([{ name: "default/real" }]);
@@ -100,9 +100,9 @@ test("the host that made it is asked, under its certified name, and what policie
 });
 
 test("a host cannot make the server offer a block of addresses", async () => {
-  const answer = answerOf("vm1", await position());
+  const reply = replyOf("vm1", await position());
   const offered = async (address: string) => {
-    const body = await told({ ...answer, record: { ...answer.record, from: { address } } });
+    const body = await lookUpWith({ ...reply, record: { ...reply.record, from: { address } } });
     return JSON.stringify(body.explanation?.admit);
   };
   expect(await offered("192.0.2.1")).toContain('"ipBlocks":["192.0.2.1"]');
@@ -111,7 +111,7 @@ test("a host cannot make the server offer a block of addresses", async () => {
 
 test("of an older version the host explains what held, and offers no edit; the server says what holds now", async () => {
   const { epoch, version } = await position();
-  const body = await told(answerOf("vm1", { epoch, version: version - 1 }));
+  const body = await lookUpWith(replyOf("vm1", { epoch, version: version - 1 }));
   expect(body.explanation).toMatchObject({ verdict: "denied", admit: [] });
   expect(body.explanation?.steps.at(-1)?.name).toBe("default/told");
   expect(body.now).toMatchObject({ verdict: "denied", admit: [{ name: "default/real" }] });
@@ -120,43 +120,43 @@ test("of an older version the host explains what held, and offers no edit; the s
 test("a change that did not concern the host does not make its decision an older one", async () => {
   const untilCurrent = () =>
     eventually("vm1 is current", async () => {
-      const { version, hosts } = (await mesh.ask<MeshStatus>("GET", "/v1/status")).body;
+      const { version, hosts } = (await mesh.request<MeshStatus>("GET", "/v1/status")).body;
       return hosts.find(({ name }) => name === "vm1")?.ackedVersion === version;
     });
   await untilCurrent();
-  const answer = answerOf("vm1", await position());
+  const reply = replyOf("vm1", await position());
   await mesh.apply([documentOf("security.istio.io/v1/AuthorizationPolicy", "elsewhere/none", {})]);
   await untilCurrent();
-  const body = await told(answer);
+  const body = await lookUpWith(reply);
   expect(body.explanation?.admit).toMatchObject([{ name: "default/real" }]);
   expect(body.now).toBeUndefined();
 });
 
 test("of a workload that is not its own a host is told to offer nothing", async () => {
-  const answer = answerOf("vm1", await position());
-  const { to } = answer.record;
-  const record = { ...answer.record, to: { ...to, workload: "default/shop" } };
+  const reply = replyOf("vm1", await position());
+  const { to } = reply.record;
+  const record = { ...reply.record, to: { ...to, workload: "default/shop" } };
   const advice = { reason: "run `x`", next: "run `y`" };
-  const body = await told({ ...answer, ...advice, record });
+  const body = await lookUpWith({ ...reply, ...advice, record });
   expect(body.explanation?.admit).toEqual([]);
   expect(body.now).toBeUndefined();
   expect([body.reason, body.next]).toEqual(["its agent says: run `x`", undefined]);
 });
 
 test("an answer for another decision is none", async () => {
-  const answer = answerOf("vm1", await position());
-  const asked = decision(idOf("vm1"));
-  const { turn } = await mesh.question("vm1");
-  const record = { ...answer.record, id: `${answer.record.id}d` };
-  mesh.agent("vm1").say({ type: "decision", turn, answer: { ...answer, record } });
-  expect((await asked).body.error.next).toContain("for another decision");
+  const reply = replyOf("vm1", await position());
+  const pending = decision(idOf("vm1"));
+  const { turn } = await mesh.nextDecisionQuery("vm1");
+  const record = { ...reply.record, id: `${reply.record.id}d` };
+  mesh.agent("vm1").send({ type: "decision", turn, answer: { ...reply, record } });
+  expect((await pending).body.error.next).toContain("for another decision");
 });
 
 test("a decision that is gone is told in the host's words, and as its words", async () => {
-  const asked = decision(idOf("vm1"));
-  const { turn } = await mesh.question("vm1");
-  mesh.agent("vm1").say({ type: "decision", turn, error: "gone: ask anew" });
-  expect(await asked).toMatchObject({
+  const pending = decision(idOf("vm1"));
+  const { turn } = await mesh.nextDecisionQuery("vm1");
+  mesh.agent("vm1").send({ type: "decision", turn, error: "gone: ask anew" });
+  expect(await pending).toMatchObject({
     status: 404,
     body: { error: { code: "unknown_decision", next: "its agent says: gone: ask anew" } },
   });
@@ -170,21 +170,24 @@ test("no id, nobody's id, and a host that cannot be asked say what to do", async
 
 test("only operators may ask", async () => {
   const path = `/v1/decisions/${idOf("vm1")}`;
-  expect((await ask(mesh.registry, "GET", path)).status).toBe(401);
-  expect((await ask(mesh.registry, "GET", path, undefined, { operator: "x" })).status).toBe(401);
+  expect((await apiRequest(mesh.registry, "GET", path)).status).toBe(401);
+  expect((await apiRequest(mesh.registry, "GET", path, undefined, { operator: "x" })).status).toBe(
+    401,
+  );
 });
 
 test("a decision needs the tap role of the called namespace, and the audit names its reader once", async () => {
-  const answer = answerOf("vm1", await position());
+  const reply = replyOf("vm1", await position());
   const operator = async (name: string, ...roles: string[]) => {
-    const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, roles }))
-      .body;
-    return async (record = answer.record) => {
+    const { token } = (
+      await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, roles })
+    ).body;
+    return async (record = reply.record) => {
       const path = `/v1/decisions/${idOf("vm1")}`;
-      const asked = ask(mesh.registry, "GET", path, undefined, { operator: token });
-      const { turn } = await mesh.question("vm1");
-      mesh.agent("vm1").say({ type: "decision", turn, answer: { ...answer, record } });
-      const { status, body } = await asked;
+      const pending = apiRequest(mesh.registry, "GET", path, undefined, { operator: token });
+      const { turn } = await mesh.nextDecisionQuery("vm1");
+      mesh.agent("vm1").send({ type: "decision", turn, answer: { ...reply, record } });
+      const { status, body } = await pending;
       return [status, JSON.stringify(body).includes('"/a"')];
     };
   };
@@ -192,24 +195,24 @@ test("a decision needs the tap role of the called namespace, and the audit names
   const otto = await operator("otto", "write:default", "tap:other");
   const tara = await operator("tara", "tap:default");
   for (const refused of [rita, otto]) expect(await refused()).toEqual([403, false]);
-  const ofNoWorkload = { ...answer.record, to: { address: "10.0.0.1", port: 1 } };
+  const ofNoWorkload = { ...reply.record, to: { address: "10.0.0.1", port: 1 } };
   expect(await tara(ofNoWorkload)).toEqual([403, false]);
   for (let i = 0; i < 2; i++) expect(await tara()).toEqual([200, true]);
-  const { records } = (await mesh.ask<AuditResponse>("GET", "/v1/audit")).body;
+  const { records } = (await mesh.request<AuditResponse>("GET", "/v1/audit")).body;
   expect(records.filter(({ who }) => who !== "admin")).toMatchObject([
     { who: "tara", what: expect.stringContaining("refused calls") },
   ]);
 });
 
 test("an answer of another form ends the session, and the question with it; then the host is away", async () => {
-  const asked = decision(idOf("vm1"));
-  const { turn } = await mesh.question("vm1");
-  mesh.agent("vm1").say({
+  const pending = decision(idOf("vm1"));
+  const { turn } = await mesh.nextDecisionQuery("vm1");
+  mesh.agent("vm1").send({
     type: "decision",
     turn,
-    answer: { ...answerOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
+    answer: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });
-  expect((await asked).body.error.next).toContain("session ended meanwhile");
+  expect((await pending).body.error.next).toContain("session ended meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
     code: "host_away",
     next: expect.stringContaining("ask on the host itself"),

@@ -1,13 +1,13 @@
 // From a decision's id to its host, and the host's own answer.
 import * as z from "zod";
-import { type DecisionAnswer, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
+import { type DecisionResponse, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "../../agent/policy/local-workload.ts";
 import type { Publication } from "../model/units.ts";
 import type { OtherServers } from "../peers/other-servers.ts";
-import { decisionAnswer } from "../push/decision-message.ts";
+import { decisionResult } from "../push/decision-message.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Position } from "../store/store.ts";
 import { meshDirectory } from "./explain-mesh.ts";
@@ -33,7 +33,7 @@ const decisionShare = z
   .array(
     z.union([
       z.strictObject({
-        told: decisionAnswer,
+        told: decisionResult,
         current: z.strictObject({ epoch: count, version: count }).optional(),
       }),
       z.strictObject({
@@ -48,36 +48,36 @@ const decisionShare = z
 export async function findDecision(
   { hub, mesh, others }: FindDeps,
   id: string,
-): Promise<Result<DecisionAnswer, NotFound>> {
+): Promise<Result<DecisionResponse, NotFound>> {
   if (tagOf(id) === undefined) return err(NO_ID);
   const hosts = hostsOf(hub, id);
   const [first] = hosts;
-  if (first === undefined) return err(NOBODY);
+  if (first === undefined) return err(NO_SUCH_HOST);
   const own = await decisionShareOf(hub, id);
   const isSettled = own.length === hosts.length || own.some((one) => "told" in one);
-  const question = { topic: "decision", body: { id }, schema: decisionShare };
-  const { shares = [], missing = [] } = (isSettled ? undefined : await others?.ask(question)) ?? {};
+  const query = { topic: "decision", body: { id }, schema: decisionShare };
+  const { shares = [], missing = [] } = (isSettled ? undefined : await others?.query(query)) ?? {};
   const all = [...own, ...shares.flatMap(({ share }) => share)];
   for (const one of all)
     if ("told" in one && one.told.record.id === id && hosts.includes(one.told.host))
       return ok(byOwnPolicies(one.told, one.current, { hub, mesh }));
-  const absent = away(first);
+  const absent = hostDisconnected(first);
   const message = [absent.message, ...missing].join(". ");
   return err(all.find((one) => "code" in one) ?? { ...absent, message });
 }
 
 /** What the hosts with a session here say, and the version that is current for each. The asking server works out the explanation. */
 export async function decisionShareOf(hub: Hub, id: string) {
-  const asked = hostsOf(hub, id).map(async (host) => {
-    const told = await askHost(hub, host, id);
-    if (told === undefined) return [];
-    if (!told.ok) return [told.error];
+  const queries = hostsOf(hub, id).map(async (host) => {
+    const reply = await queryHost(hub, host, id);
+    if (reply === undefined) return [];
+    if (!reply.ok) return [reply.error];
     const number = hub.currentNumberOf(host);
     return [
-      { told: told.value, current: number && { epoch: number.epoch, version: number.version } },
+      { told: reply.value, current: number && { epoch: number.epoch, version: number.version } },
     ];
   });
-  return (await Promise.all(asked)).flat().slice(0, NAMESAKES_MAX);
+  return (await Promise.all(queries)).flat().slice(0, NAMESAKES_MAX);
 }
 
 const hostsOf = ({ latest }: Hub, id: string): string[] =>
@@ -86,21 +86,26 @@ const hostsOf = ({ latest }: Hub, id: string): string[] =>
 /** Who was refused what is the host's word; what policies say of it, and above all the edit that an operator may paste, is worked out here.
  *  Of policies that hold no more only the host knows: their explanation is its word, and offers nothing. */
 function byOwnPolicies(
-  told: DecisionAnswer,
+  reply: DecisionResponse,
   current: Position | undefined,
   { hub, mesh }: FindDeps,
-): DecisionAnswer {
+): DecisionResponse {
   const { latest } = hub;
-  const { record, host, explanation } = told;
-  const said = (reason: string): string => `its agent says: ${reason}`;
+  const { record, host, explanation } = reply;
+  const attributed = (reason: string): string => `its agent says: ${reason}`;
   const then = explanation && {
     ...explanation,
-    reason: said(explanation.reason),
+    reason: attributed(explanation.reason),
     admit: [],
     notes: [],
   };
-  const word = { ...told, reason: said(told.reason), next: undefined, now: undefined };
-  const bare = then === undefined ? word : { ...word, explanation: then };
+  const unverified = {
+    ...reply,
+    reason: attributed(reply.reason),
+    next: undefined,
+    now: undefined,
+  };
+  const bare = then === undefined ? unverified : { ...unverified, explanation: then };
   if (latest === undefined) return bare;
   const found = compiledOn(host, record.to.workload, latest, mesh);
   if (found === undefined && record.cause !== "connection" && record.cause !== "authentication")
@@ -131,15 +136,15 @@ export function compiledOn(
 }
 
 /** Undefined: the host has no session here. */
-async function askHost(
+async function queryHost(
   hub: Hub,
   host: string,
   id: string,
-): Promise<Result<DecisionAnswer, NotFound> | undefined> {
-  const asked = hub.explain(host, id);
-  if (asked === undefined) return undefined;
-  if (asked === "too_old") return err(tooOld(host));
-  const found = await asked;
+): Promise<Result<DecisionResponse, NotFound> | undefined> {
+  const pending = hub.explain(host, id);
+  if (pending === undefined) return undefined;
+  if (pending === "too_old") return err(tooOld(host));
+  const found = await pending;
   // Who answers is who the session's certificate names, whatever it says itself.
   if (found.ok && found.value.record.id === id) return ok({ ...found.value, host });
   return err({
@@ -155,13 +160,13 @@ const NO_ID: NotFound = {
   next: "it stands in the answer's x-ironmesh-decision, and in the agent's log: 3h7k2q-0a1b2-c",
 };
 
-const NOBODY: NotFound = {
+const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
   next: "is it of another mesh? `meshctl login` and --context choose the server",
 };
 
-const away = (host: string): NotFound => ({
+const hostDisconnected = (host: string): NotFound => ({
   code: "host_away",
   message: `host ${host} made that decision, and its agent is not connected`,
   next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,

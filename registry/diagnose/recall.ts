@@ -6,20 +6,20 @@ import {
   type FailedCall,
   RECORDED_CHARS_MAX,
   RECORDED_PATH_CHARS_MAX,
-  type Recall,
+  type RecordingQuery,
 } from "../../agent/api/session/recordings.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { NO_FACTS } from "../model/mesh-index.ts";
+import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { decisionRecord } from "../push/decision-message.ts";
 import type { Hub } from "../push/hub.ts";
 
-export type Asked = Pick<Hub, "watch" | "latest">;
+export type RecallHub = Pick<Hub, "watch" | "latest">;
 
 /** Control and format characters, such as those that reverse the text, become visible. */
-export const inert = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
+export const sanitized = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
 
-const text = z.string().max(RECORDED_CHARS_MAX).transform(inert);
+const text = z.string().max(RECORDED_CHARS_MAX).transform(sanitized);
 const count = z.int().nonnegative();
 
 export const failedCall = z.strictObject({
@@ -27,7 +27,7 @@ export const failedCall = z.strictObject({
   agoMs: count,
   protocol: z.enum(["http", "tcp", "udp"]),
   method: text.optional(),
-  path: z.string().max(RECORDED_PATH_CHARS_MAX).transform(inert).optional(),
+  path: z.string().max(RECORDED_PATH_CHARS_MAX).transform(sanitized).optional(),
   status: count.max(999),
   grpcStatus: text.optional(),
   flags: z.string().regex(/^[A-Z,-]{1,32}$/),
@@ -47,11 +47,11 @@ export const failedCall = z.strictObject({
 
 /** The error says why the host gave no answer. Malformed lines are left out. */
 export async function recallFailures(
-  hub: Asked,
+  hub: RecallHub,
   host: string,
-  recall: Omit<Recall, "kind">,
+  recall: Omit<RecordingQuery, "kind">,
 ): Promise<Result<FailedCall[], string>> {
-  const calls = await ask(hub, host, { ...recall, kind: "failures" }, failedCall);
+  const calls = await query(hub, host, { ...recall, kind: "failures" }, failedCall);
   if (!calls.ok) return calls;
   const recent = calls.value.filter(({ agoMs }) => agoMs <= recall.withinMs);
   return ok(recent.filter(({ decision }) => !decision || isOwnDecision(hub, host, decision)));
@@ -59,23 +59,23 @@ export async function recallFailures(
 
 /** As recallFailures(). */
 export async function recallRefusals(
-  hub: Asked,
+  hub: RecallHub,
   host: string,
-  recall: Omit<Recall, "kind" | "edge">,
+  recall: Omit<RecordingQuery, "kind" | "edge">,
 ): Promise<Result<DecisionRecord[], string>> {
-  const records = await ask(hub, host, { ...recall, kind: "refusals", edge: "" }, decisionRecord);
+  const records = await query(hub, host, { ...recall, kind: "refusals", edge: "" }, decisionRecord);
   return records.ok ? ok(records.value.filter((one) => isOwnDecision(hub, host, one))) : records;
 }
 
-async function ask<T>(
-  hub: Asked,
+async function query<T>(
+  hub: RecallHub,
   host: string,
-  recall: Recall,
+  recall: RecordingQuery,
   schema: z.ZodType<T>,
 ): Promise<Result<T[], string>> {
-  const answer = await hub.watch(host, recall);
-  if (answer === undefined) return err("its agent has no session with this server");
-  if (!answer.ok) return err(inert(answer.error));
+  const reply = await hub.watch(host, recall);
+  if (reply === undefined) return err("its agent has no session with this server");
+  if (!reply.ok) return err(sanitized(reply.error));
   const parse = (line: string): T[] => {
     try {
       const parsed = schema.safeParse(JSON.parse(line));
@@ -84,7 +84,7 @@ async function ask<T>(
       return []; // not JSON
     }
   };
-  return ok(answer.value.lines.slice(0, recall.linesMax).flatMap(parse));
+  return ok(reply.value.lines.slice(0, recall.linesMax).flatMap(parse));
 }
 
 /** Operators paste the caller and the request into a policy. So an address must be no block, and the texts must be bytes of a head. */
@@ -94,7 +94,7 @@ export function isOwnDecision(
   { id, from, to, request }: DecisionRecord,
 ): boolean {
   const [namespace = "", name = ""] = to.workload?.split("/") ?? [];
-  const known = (latest?.facts ?? NO_FACTS).workload(namespace, name);
+  const known = (latest?.facts ?? EMPTY_MESH_INDEX).workload(namespace, name);
   return (
     tagOf(id) === hostTag(host) &&
     (to.workload === undefined || known?.hosts.has(host) === true) &&

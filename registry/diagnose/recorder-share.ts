@@ -5,7 +5,7 @@ import { fitting, type OtherServers } from "../peers/other-servers.ts";
 import { decisionRecord } from "../push/decision-message.ts";
 import { edgeFacts, hostName, SHARED_HOSTS_MAX } from "../traffic/traffic-share.ts";
 import { GAPS_MAX, mergedRound, REFUSALS_MAX, type Refusal, type Round } from "./denials.ts";
-import { type Asked, failedCall, inert, isOwnDecision } from "./recall.ts";
+import { failedCall, isOwnDecision, type RecallHub, sanitized } from "./recall.ts";
 import {
   ENDS_AFTER_MS,
   FIRST_CALLS,
@@ -17,7 +17,7 @@ import {
 } from "./recordings.ts";
 
 const TEXT_CHARS_MAX = 4_096;
-const text = z.string().max(TEXT_CHARS_MAX).transform(inert);
+const text = z.string().max(TEXT_CHARS_MAX).transform(sanitized);
 const time = z.number().min(0).max(1e15);
 const clamped = (atMs: number): number => Math.max(0, Math.min(atMs, 1e15));
 const edgeId = z.string().max(3_000);
@@ -42,7 +42,7 @@ const recording = z.strictObject({
           ...{ host: hostName, facts: edgeFacts, error: text.optional() },
           calls: z.array(failedCall.extend({ atMs: time })).max(FIRST_CALLS + LAST_CALLS),
         })
-        .transform((one) => ({ ...one, error: one.error, askedAtMs: 0, isDue: false })),
+        .transform((one) => ({ ...one, error: one.error, queriedAtMs: 0, isDue: false })),
     )
     .max(2 * HOSTS_PER_END_MAX),
 });
@@ -51,7 +51,7 @@ const recordingShare = z.strictObject({
   isFull: z.boolean(),
 });
 /** With `edge`: its recordings and their calls. Without: all recordings, and no calls. */
-export const recordingsQuestion = z.strictObject({ edge: edgeId.optional() });
+export const recordingsQuery = z.strictObject({ edge: edgeId.optional() });
 
 const refusal = z.strictObject({
   host: hostName,
@@ -63,15 +63,15 @@ const roundShare = z.strictObject({
   hostsAnswered: z.int().min(0).max(SHARED_HOSTS_MAX),
   gaps: z.array(z.strictObject({ host: hostName, error: text })).max(GAPS_MAX),
 });
-export const refusalQuestion = z.strictObject({ id: z.string().max(64) });
+export const refusalQuery = z.strictObject({ id: z.string().max(64) });
 
-type Kept = Pick<Recordings, "all" | "isFull">;
+type LocalRecordings = Pick<Recordings, "all" | "isFull">;
 interface Deps {
-  readonly recordings: Kept;
+  readonly recordings: LocalRecordings;
   readonly others: OtherServers;
 }
 
-export function recordingShareOf({ all, isFull }: Kept, edge: string | undefined) {
+export function recordingShareOf({ all, isFull }: LocalRecordings, edge: string | undefined) {
   const recordings = all
     .filter((one) => one.edge.id === (edge ?? one.edge.id))
     .map((one) => ({
@@ -94,7 +94,7 @@ export function roundShareOf({ refusals: all, isCut, hostsAnswered, gaps }: Roun
 
 /** Oldest first. The other servers' calls are left out. */
 export async function meshRecordings({ recordings, others }: Deps) {
-  const { shares, missing } = await others.ask({
+  const { shares, missing } = await others.query({
     topic: "recordings",
     body: {},
     schema: recordingShare,
@@ -103,7 +103,7 @@ export async function meshRecordings({ recordings, others }: Deps) {
   return {
     all: joined([...recordings.all, ...theirs]),
     isFull: recordings.isFull || shares.some(({ share }) => share.isFull),
-    answered: shares.map(({ url }) => url),
+    responders: shares.map(({ url }) => url),
     missing,
   };
 }
@@ -112,16 +112,16 @@ export async function meshRecordings({ recordings, others }: Deps) {
 export async function meshRecording(
   deps: Deps,
   id: string | undefined,
-  edgeAsked: string | undefined,
+  requestedEdge: string | undefined,
 ) {
   const isWanted = (one: Joined): boolean =>
-    one.ids.includes(id ?? "") || one.edge.id === edgeAsked;
+    one.ids.includes(id ?? "") || one.edge.id === requestedEdge;
   const list = await meshRecordings(deps);
   const edge = list.all.findLast(isWanted)?.edge.id;
   if (edge === undefined) return { recording: undefined, missing: list.missing };
   // Only the servers that answered, so that a frozen one delays the reader once.
-  const question = { topic: "recordings", body: { edge }, schema: recordingShare };
-  const { shares, missing } = await deps.others.ask(question, list.answered);
+  const query = { topic: "recordings", body: { edge }, schema: recordingShare };
+  const { shares, missing } = await deps.others.query(query, list.responders);
   const all = [...deps.recordings.all, ...shares.flatMap(({ share }) => share.recordings)];
   return { recording: joined(all).findLast(isWanted), missing: [...list.missing, ...missing] };
 }
@@ -151,10 +151,10 @@ function joined(all: readonly Recording[]): Joined[] {
 }
 
 /** A host that moved may be in two rounds. The first server that lists it counts. */
-export async function meshRefusals(own: Promise<Round>, others: OtherServers, hub: Asked) {
+export async function meshRefusals(own: Promise<Round>, others: OtherServers, hub: RecallHub) {
   const [round, { shares, missing }] = await Promise.all([
     own,
-    others.ask({ topic: "refusals", body: {}, schema: roundShare }),
+    others.query({ topic: "refusals", body: {}, schema: roundShare }),
   ]);
   if (shares.length === 0) return { ...round, missing };
   const theirs = shares.map(({ share }) => ({ ...share, refusals: checked(share.refusals, hub) }));
@@ -164,19 +164,19 @@ export async function meshRefusals(own: Promise<Round>, others: OtherServers, hu
     for (const [host, list] of Map.groupBy(refusals, (one) => one.host))
       if (!byHost.has(host)) byHost.set(host, list);
   const { refusals, isCut } = mergedRound([...byHost.values()]);
-  const answered = rounds.reduce((sum, one) => sum + one.hostsAnswered, 0);
+  const respondedCount = rounds.reduce((sum, one) => sum + one.hostsAnswered, 0);
   return {
     ...{ refusals, missing, isCut: isCut || rounds.some((one) => one.isCut) },
-    hostsAnswered: Math.min(answered, hub.latest?.facts.hostCount ?? 0),
+    hostsAnswered: Math.min(respondedCount, hub.latest?.facts.hostCount ?? 0),
     gaps: rounds.flatMap(({ gaps }) => gaps).slice(0, GAPS_MAX),
   };
 }
 
 /** Asks the other servers for one refusal. */
-export async function refusalElsewhere(id: string, others: OtherServers, hub: Asked) {
-  if (!refusalQuestion.safeParse({ id }).success) return { found: undefined, missing: [] };
+export async function refusalElsewhere(id: string, others: OtherServers, hub: RecallHub) {
+  if (!refusalQuery.safeParse({ id }).success) return { found: undefined, missing: [] };
   const schema = z.array(refusal).max(1);
-  const { shares, missing } = await others.ask({ topic: "refusal", body: { id }, schema });
+  const { shares, missing } = await others.query({ topic: "refusal", body: { id }, schema });
   const all = checked(
     shares.flatMap(({ share }) => share),
     hub,
@@ -185,7 +185,7 @@ export async function refusalElsewhere(id: string, others: OtherServers, hub: As
 }
 
 /** Operators paste a refusal's texts into policies, so this server checks them as if its own agent had sent them. */
-const checked = (all: readonly Refusal[], hub: Asked): Refusal[] =>
+const checked = (all: readonly Refusal[], hub: RecallHub): Refusal[] =>
   all
     .filter(({ host, record }) => isOwnDecision(hub, host, record))
     .map(({ host, record }) => ({ host, record: withoutParameters(record) }));

@@ -15,11 +15,11 @@ import { EdgeHistory } from "../traffic/edge-history.ts";
 import {
   ENDS_AFTER_MS,
   FIRST_CALLS,
-  KEPT_MS,
   LAST_CALLS,
-  QUESTIONS_MAX,
+  QUERIES_MAX,
   RECORDINGS_MAX,
   RECORDINGS_PER_EDGE_MAX,
+  RETENTION_MS,
   Recordings,
 } from "./recordings.ts";
 
@@ -42,12 +42,12 @@ async function start() {
   const edges = new EdgeHistory({ clock, log: SILENT_LOG });
   const recordings = new Recordings({ hub, edges, clock, timers: clock, log: SILENT_LOG });
   /** Hosts report these samples every five seconds. */
-  const run = async (seconds: number, told: { [host: string]: EdgeSample[] } = {}) => {
+  const run = async (seconds: number, reports: { [host: string]: EdgeSample[] } = {}) => {
     for (let at = 0; at < seconds; at += 5) {
-      for (const [host, some] of Object.entries(told)) {
+      for (const [host, some] of Object.entries(reports)) {
         const form = { type: "edges", format: EDGES_FORMAT, overMs: 5_000, omitted: 0 } as const;
-        edges.hear(host, { ...form, edges: some }, mesh.latest.facts);
-        recordings.hear({ ...form, edges: some });
+        edges.onReport(host, { ...form, edges: some }, mesh.latest.facts);
+        recordings.onReport({ ...form, edges: some });
       }
       clock.pass(5_000);
       await new Promise((resolve) => setImmediate(resolve));
@@ -69,28 +69,28 @@ const bothEnds = (failed: number) => ({
 test("an edge with few failures, or one that a host may not report, asks no agent", async () => {
   const { mesh, recordings, run } = await start();
   await run(30, { vm1: [edge(4)], vm2: [edge(100)] });
-  expect([recordings.all, mesh.asked]).toEqual([[], []]);
+  expect([recordings.all, mesh.queried]).toEqual([[], []]);
 });
 
 test("one burst is recorded with no page open, and stays for a day after the edge is green", async () => {
   const { mesh, recordings, run, page } = await start();
   const traceId = "ab".repeat(16);
-  mesh.answer = (host) => [call("/a", { requestId: "1", ...(host === "vm1" && { traceId }) })];
+  mesh.reply = (host) => [call("/a", { requestId: "1", ...(host === "vm1" && { traceId }) })];
   await run(5, bothEnds(50));
   await run(180, bothEnds(0));
   expect(page("admin")).toMatchObject({
     ...{ source: "cart.shop", destination: "pay.bank", isOngoing: false, health: "failing" },
     calls: [{ host: "vm2", path: "/a", traceId, traceUrl: undefined }],
   });
-  const { length } = mesh.asked;
-  mesh.clock.pass(KEPT_MS);
-  expect([recordings.all, mesh.asked.length]).toEqual([[], length]);
+  const { length } = mesh.queried;
+  mesh.clock.pass(RETENTION_MS);
+  expect([recordings.all, mesh.queried.length]).toEqual([[], length]);
 });
 
 test("an edge that flaps has one recording, with its first and its last calls", async () => {
   const { mesh, recordings, run, page } = await start();
   let count = 0;
-  mesh.answer = () => Array.from({ length: 10 }, (_, i) => call(`/${count++}`, { agoMs: 10 - i }));
+  mesh.reply = () => Array.from({ length: 10 }, (_, i) => call(`/${count++}`, { agoMs: 10 - i }));
   for (let flap = 0; flap < 4; flap++) {
     await run(10, { vm1: [edge(100)] });
     await run(40);
@@ -109,7 +109,7 @@ test("an edge that flaps has one recording, with its first and its last calls", 
 
 test("recorded calls need the tap role that shows them live", async () => {
   const { mesh, run, page } = await start();
-  mesh.answer = (host) => [call(`/of-${host}`)];
+  mesh.reply = (host) => [call(`/of-${host}`)];
   await run(15, bothEnds(50));
   const seen = (...roles: Role[]) => {
     const { calls, missingRoles } = page(...roles);
@@ -128,7 +128,7 @@ test("a host without an answer is named, and a hostile host's lines are left out
     call("/link", { traceId: "javascript:alert(1)" }),
     call("/of-another-host", { decision: refusalOf("GET", "/") }),
   ];
-  mesh.answer = (host) => (host === "vm2" ? "too old" : [...forged, call("/\u202e\x1b")]);
+  mesh.reply = (host) => (host === "vm2" ? "too old" : [...forged, call("/\u202e\x1b")]);
   await run(15, bothEnds(50));
   expect(page("admin")).toMatchObject({
     calls: [{ host: "vm1", path: "/\ufffd\ufffd" }],
@@ -166,7 +166,7 @@ test.each(["source", "destination"] as const)(
     const honest = reporter === "source" ? "vm1" : "vm2";
     await run(20, { evil, [honest]: [edge(10, { reporter })] });
     expect(hosts()).toEqual([["evil", honest]]);
-    expect(mesh.asked).toContain(honest);
+    expect(mesh.queried).toContain(honest);
   },
 );
 
@@ -179,18 +179,18 @@ test("in a mass outage questions are paced, and one caller displaces no other's 
     ...{ apiVersion: "networking.istio.io/v1", kind: "ServiceEntry" },
     spec: { hosts: names.map((name) => `${name}.test`), ports },
   });
-  const nobody = { workload: "unknown", namespace: "unknown", identity: "unknown" };
+  const unknown = { workload: "unknown", namespace: "unknown", identity: "unknown" };
   const to = (name: string, source = CART) =>
-    edge(100, { source, destination: nobody, service: `${name}.test` });
+    edge(100, { source, destination: unknown, service: `${name}.test` });
   await run(10, { vm2: [to("s0", PAY)] });
   await run(200);
-  mesh.asked.length = 0;
-  for (let look = 1; look <= 12; look++) {
+  mesh.queried.length = 0;
+  for (let round = 1; round <= 12; round++) {
     await run(5, { vm1: names.map((name) => to(name)) });
-    expect(mesh.asked.length).toBeLessThanOrEqual(look * QUESTIONS_MAX);
+    expect(mesh.queried.length).toBeLessThanOrEqual(round * QUERIES_MAX);
   }
   expect([recordings.all.length, recordings.isFull]).toEqual([RECORDINGS_MAX, true]);
-  expect(recordings.all.every(({ witnesses }) => (witnesses[0]?.askedAtMs ?? 0) > 0)).toBe(true);
+  expect(recordings.all.every(({ witnesses }) => (witnesses[0]?.queriedAtMs ?? 0) > 0)).toBe(true);
   await run(15, { vm2: [to("s1", PAY)] });
   expect(recordings.all.filter((one) => one.edge.source.name === "pay")).toHaveLength(2);
 });

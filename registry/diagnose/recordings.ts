@@ -2,23 +2,23 @@
 // It keeps them in memory, within bounds. A mesh without failures costs one comparison for each reported edge, and no timer.
 import { randomBytes } from "node:crypto";
 import {
+  DENIAL_STATUSES,
   EDGE_REPORT_INTERVAL_MS,
   type EdgeReport,
-  REFUSALS,
   UNKNOWN,
 } from "../../agent/api/session/edges.ts";
 import { edgeKeyOf, type FailedCall } from "../../agent/api/session/recordings.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import { NO_FACTS } from "../model/mesh-index.ts";
+import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { type RedEdge, redEdges } from "../traffic/edge-graph.ts";
 import type { EdgeHistory } from "../traffic/edge-history.ts";
 import type { EdgeFacts } from "../traffic/edge-record.ts";
-import { type Asked, recallFailures } from "./recall.ts";
+import { type RecallHub, recallFailures } from "./recall.ts";
 
 export const RECORDINGS_MAX = 100;
 export const RECORDINGS_PER_EDGE_MAX = 3;
-export const KEPT_MS = 24 * 3_600_000;
+export const RETENTION_MS = 24 * 3_600_000;
 /** A recording ends after this time without red. So an edge that flaps has one recording. */
 export const ENDS_AFTER_MS = 120_000;
 /** Hosts at each end of an edge, and the calls that each contributes: its first ones and its last ones. */
@@ -26,8 +26,8 @@ export const HOSTS_PER_END_MAX = 2;
 export const FIRST_CALLS = 8;
 export const LAST_CALLS = 16;
 /** Of one look. An agent takes 16 questions at once, and taps need some of them. */
-export const QUESTIONS_MAX = 12;
-const ASK_AGAIN_MS = 15_000;
+export const QUERIES_MAX = 12;
+const REQUERY_MS = 15_000;
 /** A report stays in the judged window for this long. */
 const SUSPECT_MS = 4 * EDGE_REPORT_INTERVAL_MS;
 /** The failures that turned an edge red are at most this old when the server notices. */
@@ -35,7 +35,7 @@ const LEAD_MS = 30_000;
 /** Both rings of one thread. */
 const LINES_MAX = 32;
 
-export interface KeptCall extends FailedCall {
+export interface StoredCall extends FailedCall {
   /** Its end, by the server's wall clock. */
   readonly atMs: number;
 }
@@ -46,11 +46,11 @@ export interface Witness {
   /** Checked by registry/traffic/edge-admission.ts. */
   readonly facts: EdgeFacts;
   /** Oldest first. */
-  calls: readonly KeptCall[];
+  calls: readonly StoredCall[];
   /** Why the last question got no answer. */
   error: string | undefined;
   /** Monotonic. */
-  askedAtMs: number;
+  queriedAtMs: number;
   isDue: boolean;
 }
 
@@ -64,7 +64,7 @@ export interface Recording {
 }
 
 export interface RecordingsDeps {
-  readonly hub: Asked;
+  readonly hub: RecallHub;
   readonly edges: Pick<EdgeHistory, "records">;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -79,7 +79,7 @@ export class Recordings {
   /** Services with reported failures, and until when to look at their edges. */
   readonly #suspects = new Map<string, number>();
   /** Oldest first. */
-  #kept: Recording[] = [];
+  #recordings: Recording[] = [];
   #timer: Timer | undefined;
   #isStopped = false;
   /** At the last look, some red edge found no place. */
@@ -91,20 +91,20 @@ export class Recordings {
 
   /** Oldest first. */
   get all(): readonly Recording[] {
-    const sinceMs = this.#deps.clock.wallMs() - KEPT_MS;
-    this.#kept = this.#kept.filter(({ lastRedAtMs }) => lastRedAtMs > sinceMs);
-    return this.#kept;
+    const sinceMs = this.#deps.clock.wallMs() - RETENTION_MS;
+    this.#recordings = this.#recordings.filter(({ lastRedAtMs }) => lastRedAtMs > sinceMs);
+    return this.#recordings;
   }
 
   /** A report only directs the attention. The history, which checked it, decides whether an edge is red. */
-  hear({ edges }: EdgeReport): void {
+  onReport({ edges }: EdgeReport): void {
     for (const { failed, broken, answers, service } of edges) {
-      if (failed + broken === 0 && !answers.some(({ status }) => REFUSALS.includes(status)))
+      if (failed + broken === 0 && !answers.some(({ status }) => DENIAL_STATUSES.includes(status)))
         continue;
       if (service !== UNKNOWN && this.#deps.hub.latest?.facts.services.has(service) !== true)
         continue;
       this.#suspects.set(service, this.#deps.clock.nowMs() + SUSPECT_MS);
-      this.#lookSoon();
+      this.#scheduleCheck();
     }
   }
 
@@ -113,42 +113,42 @@ export class Recordings {
     this.#timer?.cancel();
   }
 
-  #lookSoon(): void {
+  #scheduleCheck(): void {
     if (this.#isStopped) return;
     this.#timer ??= this.#deps.timers.after(EDGE_REPORT_INTERVAL_MS, () => {
       this.#timer = undefined;
-      this.#look();
+      this.#check();
     });
   }
 
-  #look(): void {
+  #check(): void {
     const { hub, edges, clock } = this.#deps;
     const records = [...edges.records].filter(({ facts }) => this.#suspects.has(facts.service));
     this.isFull = false;
-    for (const edge of redEdges({ records }, hub.latest?.facts ?? NO_FACTS, clock.wallMs()))
-      this.#note(edge);
+    for (const edge of redEdges({ records }, hub.latest?.facts ?? EMPTY_MESH_INDEX, clock.wallMs()))
+      this.#recordRedEdge(edge);
     const nowMs = clock.nowMs();
     for (const [service, untilMs] of this.#suspects)
       if (untilMs <= nowMs) this.#suspects.delete(service);
-    const due = this.#kept
+    const due = this.#recordings
       .flatMap((recording) => recording.witnesses.map((witness) => ({ recording, witness })))
       .filter(({ witness }) => witness.isDue);
-    const asked = due
-      .filter(({ witness }) => nowMs - witness.askedAtMs >= ASK_AGAIN_MS)
-      .sort((a, b) => a.witness.askedAtMs - b.witness.askedAtMs)
-      .slice(0, QUESTIONS_MAX);
-    for (const { recording, witness } of asked)
-      this.#ask(recording, witness).catch((cause: unknown) =>
+    const selected = due
+      .filter(({ witness }) => nowMs - witness.queriedAtMs >= REQUERY_MS)
+      .sort((a, b) => a.witness.queriedAtMs - b.witness.queriedAtMs)
+      .slice(0, QUERIES_MAX);
+    for (const { recording, witness } of selected)
+      this.#fetchCalls(recording, witness).catch((cause: unknown) =>
         this.#deps.log.error("a recording failed: this is a bug", { cause: String(cause) }),
       );
-    if (this.#suspects.size > 0 || due.length > asked.length) this.#lookSoon();
+    if (this.#suspects.size > 0 || due.length > selected.length) this.#scheduleCheck();
   }
 
-  #note({ records, ...edge }: RedEdge): void {
+  #recordRedEdge({ records, ...edge }: RedEdge): void {
     const wallMs = this.#deps.clock.wallMs();
     const recording =
-      this.#kept.findLast((one) => one.edge.id === edge.id && isOngoing(one, wallMs)) ??
-      this.#begin(edge, wallMs);
+      this.#recordings.findLast((one) => one.edge.id === edge.id && isOngoing(one, wallMs)) ??
+      this.#startRecording(edge, wallMs);
     if (recording === undefined) return;
     recording.lastRedAtMs = wallMs;
     if (edge.severity > recording.edge.severity) recording.edge = edge;
@@ -156,49 +156,49 @@ export class Recordings {
       const end = recording.witnesses.filter((one) => one.facts.reporter === facts.reporter);
       const known = end.find((one) => one.host === host && keyOf(one.facts) === keyOf(facts));
       if (known !== undefined) known.isDue = true;
-      else if (end.length < HOSTS_PER_END_MAX || freePlace(recording, end, host))
-        recording.witnesses.push({ host, facts, ...NOT_ASKED });
+      else if (end.length < HOSTS_PER_END_MAX || evictDuplicateWitness(recording, end, host))
+        recording.witnesses.push({ host, facts, ...NOT_QUERIED });
     }
   }
 
-  #begin(edge: Recording["edge"], wallMs: number): Recording | undefined {
+  #startRecording(edge: Recording["edge"], wallMs: number): Recording | undefined {
     const earlier = this.all.filter((one) => one.edge.id === edge.id);
     let gone = earlier.length >= RECORDINGS_PER_EDGE_MAX ? earlier[0] : undefined;
-    if (gone === undefined && this.#kept.length >= RECORDINGS_MAX) {
+    if (gone === undefined && this.#recordings.length >= RECORDINGS_MAX) {
       gone = this.#displacedBy(edge.source.id, wallMs);
       this.isFull ||= gone === undefined;
       if (gone === undefined) return undefined;
     }
     const id = randomBytes(8).toString("hex");
     const recording = { id, edge, startedAtMs: wallMs, lastRedAtMs: wallMs, witnesses: [] };
-    this.#kept = [...this.#kept.filter((one) => one !== gone), recording];
+    this.#recordings = [...this.#recordings.filter((one) => one !== gone), recording];
     return recording;
   }
 
   /** The caller with the most recordings loses one first, so one caller cannot erase those of the others. */
   #displacedBy(caller: string, wallMs: number): Recording | undefined {
-    const groups = Map.groupBy(this.#kept, ({ edge }) => edge.source.id);
+    const groups = Map.groupBy(this.#recordings, ({ edge }) => edge.source.id);
     const own = groups.get(caller) ?? [];
     const [largest = []] = [...groups.values()].sort((a, b) => b.length - a.length);
     const isEnded = (one: Recording): boolean => !isOngoing(one, wallMs);
     if (largest.length > own.length + 1) return largest.find(isEnded) ?? largest[0];
-    return (own.length > 0 ? own : this.#kept).find(isEnded);
+    return (own.length > 0 ? own : this.#recordings).find(isEnded);
   }
 
-  async #ask({ edge, startedAtMs }: Recording, witness: Witness): Promise<void> {
+  async #fetchCalls({ edge, startedAtMs }: Recording, witness: Witness): Promise<void> {
     const { hub, clock } = this.#deps;
     const wallMs = clock.wallMs();
     witness.isDue = false;
-    witness.askedAtMs = clock.nowMs();
-    const answer = await recallFailures(hub, witness.host, {
+    witness.queriedAtMs = clock.nowMs();
+    const reply = await recallFailures(hub, witness.host, {
       edge: keyOf(witness.facts),
       withinMs: Math.round(Math.max(0, wallMs - startedAtMs)) + LEAD_MS,
       linesMax: LINES_MAX,
     });
-    witness.error = answer.ok ? undefined : answer.error;
-    if (!answer.ok) return;
+    witness.error = reply.ok ? undefined : reply.error;
+    if (!reply.ok) return;
     const known = new Set(witness.calls.map(({ id }) => id));
-    const fresh = answer.value
+    const fresh = reply.value
       .filter(({ id, protocol }) => protocol === edge.protocol && !known.has(id))
       .map((call) => ({ ...call, atMs: wallMs - call.agoMs }));
     witness.calls = [...witness.calls, ...fresh]
@@ -209,14 +209,23 @@ export class Recordings {
 
 /** A host with several workloads at one end holds a second place only until another host needs it. Otherwise a hostile host
  *  could keep all other witnesses out. False: no place was freed for `host`. */
-function freePlace({ witnesses }: Recording, end: readonly Witness[], host: string): boolean {
+function evictDuplicateWitness(
+  { witnesses }: Recording,
+  end: readonly Witness[],
+  host: string,
+): boolean {
   const second = end.findLast((one) => end.find((first) => first.host === one.host) !== one);
   if (second === undefined || end.some((one) => one.host === host)) return false;
   witnesses.splice(witnesses.indexOf(second), 1);
   return true;
 }
 
-const NOT_ASKED = { calls: [], error: undefined, askedAtMs: -Number.MAX_SAFE_INTEGER, isDue: true };
+const NOT_QUERIED = {
+  calls: [],
+  error: undefined,
+  queriedAtMs: -Number.MAX_SAFE_INTEGER,
+  isDue: true,
+};
 
 const keyOf = ({ reporter, source, destination, service }: EdgeFacts): string =>
   edgeKeyOf(reporter, reporter === "source" ? source : destination, source.identity, service);

@@ -2,7 +2,7 @@
 
 import { accountOf } from "../../agent/api/schema/spiffe.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
-import type { ExplainRefusal } from "../../agent/api/session/explain.ts";
+import type { ExplainError } from "../../agent/api/session/explain.ts";
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import type { Watch, WatchRequest, WatchSide } from "../../agent/api/session/watches.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -13,7 +13,7 @@ import {
   findTarget,
   type KnownWorkload,
 } from "../../agent/policy/explain/directory.ts";
-import type { MeshFacts } from "../model/mesh-index.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 
 export interface WatchPlan {
   /** The target's full name. */
@@ -33,8 +33,8 @@ const quoted = (text: string | readonly string[]): string => JSON.stringify(text
 export function planWatch(
   request: WatchRequest,
   directory: Directory,
-  facts: MeshFacts,
-): Result<WatchPlan, ExplainRefusal> {
+  facts: MeshIndex,
+): Result<WatchPlan, ExplainError> {
   const found = findTarget(directory, request.target);
   if (!found.ok) return err(withAdvice(found.error, "name a service or a workload"));
   const conditions = conditionsOf(request, directory);
@@ -56,19 +56,23 @@ export function planWatch(
       `ironmesh.service == ${quoted(service.host)}`,
       ...conditions.value,
     ];
-    const asked = { filter: filter.join(" && "), workloads: [], direction: "outbound" } as const;
+    const hostWatch = {
+      filter: filter.join(" && "),
+      workloads: [],
+      direction: "outbound",
+    } as const;
     // Only a service's own workloads would receive these calls anyway. A ServiceEntry must not open other namespaces' calls.
     const isOwn =
       workloads.length > 0 && facts.endpointsOf(service.host).every((one) => one.hasAgent);
-    const hosts = new Map(directory.hosts.map(({ name }) => [name, asked]));
+    const hosts = new Map(directory.hosts.map(({ name }) => [name, hostWatch]));
     return ok({ ...plan, namespaces: isOwn ? namespaces : ["*"], hosts });
   }
   if (workloads.length === 0) return err(NO_AGENT);
-  const places = workloads.flatMap((one) =>
+  const placements = workloads.flatMap((one) =>
     [...(known(one)?.hosts ?? [])].map((host) => ({ host, name: nameOf(one) })),
   );
   const endpoints = Map.groupBy(facts.endpointsOf(plan.target), ({ host }) => host);
-  const hosts = [...Map.groupBy(places, ({ host }) => host)].map(([host, some]) => {
+  const hosts = [...Map.groupBy(placements, ({ host }) => host)].map(([host, some]) => {
     const names = [...new Set(some.map(({ name }) => name))];
     const filter = [
       `ironmesh.direction == ${quoted(side)}`,
@@ -91,10 +95,7 @@ function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]
 }
 
 /** Only fields that a tap shows: a filter on a query or a header would reveal it bit by bit. */
-function conditionsOf(
-  request: WatchRequest,
-  directory: Directory,
-): Result<string[], ExplainRefusal> {
+function conditionsOf(request: WatchRequest, directory: Directory): Result<string[], ExplainError> {
   const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
   const caller = from === undefined ? undefined : findCaller(directory, from);
   if (caller?.ok === false) return caller;
@@ -133,17 +134,17 @@ const statusCondition = (status: string): string =>
     ? `response.code >= ${status[0]}00 && response.code <= ${status[0]}99`
     : `response.code == ${status}`;
 
-const withAdvice = (refusal: ExplainRefusal, advice: string): ExplainRefusal =>
+const withAdvice = (refusal: ExplainError, advice: string): ExplainError =>
   refusal.code === "unknown_name"
     ? { ...refusal, next: `${advice}; \`meshctl get workloads\` shows them` }
     : refusal;
 
-const NEEDS_SERVICE: ExplainRefusal = {
+const NEEDS_SERVICE: ExplainError = {
   code: "invalid_question",
   message: "--callers needs a service, and this name is a workload's",
   next: "name one of its services",
 };
-const NO_AGENT: ExplainRefusal = {
+const NO_AGENT: ExplainError = {
   code: "invalid_question",
   message: "no workload with an agent runs this service",
   next: "use --callers, which asks the agents of its callers",

@@ -2,7 +2,7 @@
 // Without it, a thousand arrivals would stall the server for seconds, and its seated agents would take it for dead.
 import type { Timers } from "../../agent/base/clock.ts";
 
-export const ADMITTED_PER_TURN = 4;
+export const ADMITTED_PER_ITERATION = 4;
 
 export interface Arrival {
   /** The client gave up while it waited. */
@@ -29,15 +29,15 @@ export class Admission {
 
   #admit(): void {
     for (const arrival of this.#waiting) {
-      if (this.#admitted === ADMITTED_PER_TURN) return;
+      if (this.#admitted === ADMITTED_PER_ITERATION) return;
       this.#waiting.delete(arrival);
       if (arrival.isGone()) continue;
-      if (this.#admitted++ === 0) this.#timers.after(1, () => this.#nextTurn());
+      if (this.#admitted++ === 0) this.#timers.after(1, () => this.#nextIteration());
       arrival.admit();
     }
   }
 
-  #nextTurn(): void {
+  #nextIteration(): void {
     this.#admitted = 0;
     this.#admit();
   }

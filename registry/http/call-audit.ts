@@ -20,7 +20,7 @@ export async function auditReading(
   who: string,
   { mesh, limits, clock }: CallAuditDeps,
 ): Promise<Response | undefined> {
-  if (!limits.readings.isWhole(who)) return undefined;
+  if (!limits.readings.isFull(who)) return undefined;
   const waitMs = limits.write(who);
   if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
   const change = { putOperators: [], removeOperators: [], removeTokens: [] };

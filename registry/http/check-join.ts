@@ -71,9 +71,9 @@ async function checkGroupJoin(
   const isRepeat = first.ok && (await store.host(use.host)) !== undefined;
   if (!isRepeat && (await isReserved(join, store))) return err("name_taken");
   if (first.ok) return first;
-  const isInTheWay = ({ name, group }: HostRecord): boolean =>
+  const blocksJoin = ({ name, group }: HostRecord): boolean =>
     group?.name === token.group?.name && (first.error === "group_full" || name === use.host);
-  return (await absent.makeRoom(isInTheWay)) ? store.checkToken(use) : first;
+  return (await absent.evictForJoin(blocksJoin)) ? store.checkToken(use) : first;
 }
 
 /** An operator means one particular machine by this name: it has an unused token of its own, or a Workload lists it. */

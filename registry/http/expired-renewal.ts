@@ -56,8 +56,8 @@ export async function returningHost(
   const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
   const identity = await verifyChain(chain, trust, notAfterMs, "client");
   if (!identity.ok) return refuse(`the client certificate is refused: ${identity.error}`);
-  const shown = { is: "verified", ...facts, identity: identity.value } as const;
-  const host = await hostOf(shown, issuer.trustDomain, store);
+  const presented = { is: "verified", ...facts, identity: identity.value } as const;
+  const host = await hostOf(presented, issuer.trustDomain, store);
   if (!host.ok) return refuse(host.error);
   const { name } = host.value;
   const waitMs = deps.startedMs + HOSTS_FIRST_MS - clock.nowMs();
@@ -71,7 +71,7 @@ export async function returningHost(
     );
   // Also one at the same address: a host that has a session has renewed over it.
   const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is away: later
-  if ((await hub.seats.answering(name)) !== undefined || (await isSeenByOthers))
+  if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
     return refuse(`another machine serves as ${name}: this one is a copy of it`);
-  return ok({ host: host.value, issuedAtMs: issuedAt(shown) });
+  return ok({ host: host.value, issuedAtMs: issuedAt(presented) });
 }

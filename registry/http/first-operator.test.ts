@@ -9,7 +9,7 @@ import { operatorOf } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
-import { keepTokenFile } from "./first-operator.ts";
+import { ensureTokenFile } from "./first-operator.ts";
 
 let stateDir: string;
 let store: Store;
@@ -25,10 +25,10 @@ afterEach(async () => {
 });
 
 const file = () => join(stateDir, "operator-token");
-const held = (): string => readFileSync(file(), "utf8").trim();
+const tokenInFile = (): string => readFileSync(file(), "utf8").trim();
 const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
 const start = (ownsStore = true) =>
-  keepTokenFile(stateDir, ownsStore, { store, clock, log: SILENT_LOG });
+  ensureTokenFile(stateDir, ownsStore, { store, clock, log: SILENT_LOG });
 const nameOf = async (token: string): Promise<string> => {
   const operator = await operatorOf(store, token, nowMs);
   return operator.ok ? operator.value.name : operator.error;
@@ -44,17 +44,17 @@ const ANN = { name: "ann", secretSha256: hashOfSecret("ann"), createdAtMs: 0 };
 
 test("a start without any valid operator makes one, and one with another valid operator does not", async () => {
   await start();
-  const first = held();
+  const first = tokenInFile();
   nowMs += OPERATOR_TTL_DEFAULT_MS;
   expect(await nameOf(first)).toBe("expired");
   await put({ ...ANN, secretSha256: "", readOnlySha256: hashOfSecret("ann") });
   await start();
-  const second = held();
+  const second = tokenInFile();
   expect(await Promise.all([first, second].map(nameOf))).toEqual(["unknown", "admin"]);
   await put(ANN);
   nowMs += OPERATOR_TTL_DEFAULT_MS;
   await start();
-  expect(held()).toBe(second);
+  expect(tokenInFile()).toBe(second);
 });
 
 test("removing the file of a token that was revoked before makes no new one", async () => {
@@ -76,7 +76,7 @@ test("a server that died between store and file finds the token it had made", as
   writeFileSync(`${file()}.next`, "drafted\n");
   await put({ name: "admin", secretSha256: hashOfSecret("drafted"), createdAtMs: 0 });
   await start();
-  expect(held()).toBe("drafted");
+  expect(tokenInFile()).toBe("drafted");
   expect(existsSync(`${file()}.next`)).toBe(false);
 });
 
@@ -84,5 +84,5 @@ test("a server that died before the store knew the token makes another", async (
   writeFileSync(`${file()}.next`, "drafted\n");
   await start();
   expect(await nameOf("drafted")).toBe("unknown");
-  expect(await nameOf(held())).toBe("admin");
+  expect(await nameOf(tokenInFile())).toBe("admin");
 });

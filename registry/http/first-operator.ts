@@ -8,7 +8,7 @@ import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired, tokenHashOf } from "../auth/operator-token.ts";
-import { writePrivateFile } from "../ca/authority-files.ts";
+import { writePrivateFile } from "../ca/ca-files.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
@@ -26,7 +26,7 @@ interface Deps {
 
 /** To be called at each start; returns the token file's path. A new token is made for a new mesh, where no valid operator is left, and
  *  where the file was removed: then the token that it held ends. `ownsStore`: no other server keeps operators in it. */
-export async function keepTokenFile(
+export async function ensureTokenFile(
   stateDir: string,
   ownsStore: boolean,
   { store, clock, log }: Deps,
@@ -42,13 +42,13 @@ export async function keepTokenFile(
     if (operators.some(({ secretSha256 }) => secretSha256 === hash)) renameSync(draft, file);
     else rmSync(draft);
   }
-  const held = existsSync(file) ? hashOfSecret(readFileSync(file, "utf8").trim()) : undefined;
+  const fileHash = existsSync(file) ? hashOfSecret(readFileSync(file, "utf8").trim()) : undefined;
   const seen = existsSync(seenFile) ? readFileSync(seenFile, "utf8").trim() : undefined;
-  const removed = held === undefined ? operators.find(isOf(seen, ownsStore)) : undefined;
+  const removed = fileHash === undefined ? operators.find(isOf(seen, ownsStore)) : undefined;
   const isValid = (one: OperatorRecord): boolean =>
     one.readOnlySha256 === undefined && !isExpired(one, nowMs);
   if (removed === undefined && operators.some(isValid)) {
-    if (held !== undefined && held !== seen) writePrivateFile(seenFile, `${held}\n`);
+    if (fileHash !== undefined && fileHash !== seen) writePrivateFile(seenFile, `${fileHash}\n`);
     warnOfEndless(operators, log);
     return file;
   }
@@ -99,14 +99,14 @@ function warnOfEndless(operators: readonly OperatorRecord[], log: Log): void {
       });
 }
 
-export interface LocalDoor {
+export interface LocalAccessFile {
   readonly sha256: string;
   /** Writes the file by which root on this machine finds the server. */
   open(access: Omit<LocalAccess, "token">): void;
   close(): void;
 }
 
-export function makeLocalDoor(stateDir: string): LocalDoor {
+export function createLocalAccess(stateDir: string): LocalAccessFile {
   const file = join(stateDir, LOCAL_ACCESS_FILE);
   const token = makeSecret();
   return {

@@ -7,12 +7,12 @@ import { type AgentRoutesDeps, agentRoutes } from "./routes/agents.ts";
 
 const peer = (identity: string) =>
   ({ is: "verified", identity, notBeforeMs: 0, notAfterMs: 1, serial: "01" }) as const;
-const STRANGER = { is: "none" } as const;
+const ANONYMOUS = { is: "none" } as const;
 
 test("one address that keeps connecting is refused, others and the server's own machine are not", () => {
   const limits = new Limits(new VirtualClock());
   for (let i = 0; i < CONNECTIONS.burst; i++) expect(limits.connection("10.0.0.1")).toBe(0);
-  expect(limits.connection("10.0.0.1")).toBe(CONNECTIONS.regainMs);
+  expect(limits.connection("10.0.0.1")).toBe(CONNECTIONS.refillMs);
   expect([limits.connection("10.0.0.2"), limits.connection(undefined)]).toEqual([0, 0]);
 });
 
@@ -30,20 +30,20 @@ test("a host's requests count for the host wherever it asks from, and no strange
   expect(limits.request(at("a", "10.0.0.9"))).toBeGreaterThan(0);
   expect(limits.request(at("b", "10.0.0.1"))).toBe(0);
   for (let i = 0; i < REQUESTS.burst; i++)
-    limits.request({ peer: STRANGER, remoteAddress: "10.0.0.1" });
-  expect(limits.request({ peer: STRANGER, remoteAddress: "10.0.0.1" })).toBeGreaterThan(0);
+    limits.request({ peer: ANONYMOUS, remoteAddress: "10.0.0.1" });
+  expect(limits.request({ peer: ANONYMOUS, remoteAddress: "10.0.0.1" })).toBeGreaterThan(0);
   expect(limits.request(at("b", "10.0.0.1"))).toBe(0);
 });
 
 test("a host with 64 workloads that joins, is refused one identity, and renews all of them at half of a day meets no limit", () => {
   const clock = new VirtualClock();
   const limits = new Limits(clock);
-  const ask = (...counts: readonly number[]) =>
+  const request = (...counts: readonly number[]) =>
     counts.map((n) => limits.certificates("a", "10.0.0.1", n));
   const oneByOne = Array.from({ length: 64 }, () => 1);
-  expect(new Set(ask(64, ...oneByOne, 1))).toEqual(new Set([0]));
+  expect(new Set(request(64, ...oneByOne, 1))).toEqual(new Set([0]));
   clock.pass(12 * 3_600_000);
-  expect(new Set(ask(64, ...oneByOne, 1))).toEqual(new Set([0]));
+  expect(new Set(request(64, ...oneByOne, 1))).toEqual(new Set([0]));
   expect(CERTIFICATES.burst).toBeGreaterThanOrEqual(3 * 64 + 1);
 });
 
@@ -72,7 +72,7 @@ test("two waves of 1,000 hosts join from one address at 100 a second; a holder t
   for (let host = 0; host < 4_000; host++) {
     for (let connection = 0; connection < 6; connection++)
       waits.push(limits.connection(remoteAddress));
-    waits.push(limits.request({ peer: STRANGER, remoteAddress }), limits.groupJoin("id", 1_000));
+    waits.push(limits.request({ peer: ANONYMOUS, remoteAddress }), limits.groupJoin("id", 1_000));
     limits.admitted(remoteAddress);
     clock.pass(10);
     if (host === 1_999) expect(Math.max(...waits)).toBe(0);
@@ -129,11 +129,11 @@ test("hosts that retry revoked or expired tokens do not throttle a valid token f
   const outcomesOf = async (secret: string): Promise<string[]> => {
     // The server checks the clock only after it has accepted the token.
     const body = JSON.stringify({ secret, host: "vm", csr: "", wallMs: createdAtMs + 86_400_000 });
-    const from = { peer: STRANGER, remoteAddress: "10.0.0.1" };
+    const from = { peer: ANONYMOUS, remoteAddress: "10.0.0.1" };
     const codes = new Set<string>();
     for (let i = 0; i < 2 * REFUSED_JOINS.burst; i++) {
-      const answer = await routes.request("/v1/join", { method: "POST", body }, from);
-      codes.add(((await answer.json()) as { error: { code: string } }).error.code);
+      const response = await routes.request("/v1/join", { method: "POST", body }, from);
+      codes.add(((await response.json()) as { error: { code: string } }).error.code);
     }
     return [...codes];
   };

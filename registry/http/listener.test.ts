@@ -4,7 +4,7 @@ import { connect as connectTcp, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, type TLSSocket } from "node:tls";
-import { AuthorityFiles } from "../ca/authority-files.ts";
+import { CaFiles } from "../ca/ca-files.ts";
 import { Issuer } from "../ca/issuer.ts";
 import { Listener, type TlsCredentials } from "./listener.ts";
 
@@ -26,7 +26,7 @@ async function credentials(): Promise<TlsCredentials> {
 
 beforeEach(async () => {
   directory = mkdtempSync(join(tmpdir(), "ironmesh-listener-"));
-  const files = new AuthorityFiles(directory);
+  const files = new CaFiles(directory);
   issuer = await Issuer.open("mesh.test", { files, nowMs: () => Date.now() });
   await listen(TIMEOUT_MS);
 });

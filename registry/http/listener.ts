@@ -7,7 +7,7 @@ import type { AddressInfo, Socket } from "node:net";
 import type { Duplex } from "node:stream";
 import { createServer as createTlsServer, TLSSocket, type Server as TlsServer } from "node:tls";
 import { getRequestListener } from "@hono/node-server";
-import { Crowd } from "../../agent/base/fair-set.ts";
+import { FairSet } from "../../agent/base/fair-set.ts";
 import { networkOf } from "../../agent/base/net/ip-text.ts";
 import { type Bindings, peerOf, remoteAddressOf } from "./peer.ts";
 
@@ -38,7 +38,7 @@ export class Listener {
   readonly #http: Server;
   readonly #tls: TlsServer;
   /** By address. */
-  readonly #sockets: Crowd<TLSSocket>;
+  readonly #sockets: FairSet<TLSSocket>;
   readonly #deadlines = new WeakMap<TLSSocket, Deadline>();
   readonly #requestTimeoutMs: number;
   /** Fingerprints of client certificates that held in a full handshake, under the roots of now. */
@@ -55,7 +55,7 @@ export class Listener {
     deps: ListenerDeps,
   ) {
     this.#requestTimeoutMs = config.requestTimeoutMs ?? REQUEST_TIMEOUT_MS;
-    this.#sockets = new Crowd(config.connectionsMax ?? CONNECTIONS_MAX);
+    this.#sockets = new FairSet(config.connectionsMax ?? CONNECTIONS_MAX);
     const respond = getRequestListener((request, env) => {
       const { socket } = (env as { incoming: IncomingMessage }).incoming;
       return deps.fetch(request, bindingsOf(socket as TLSSocket));
@@ -141,18 +141,18 @@ export class Listener {
     const deadline = new Deadline(socket);
     this.#deadlines.set(socket, deadline);
     const caller = networkOf(remoteAddressOf(socket) ?? "");
-    const room = this.#sockets.makeRoom(
+    const eviction = this.#sockets.admit(
       caller,
       (one) => this.#deadlines.get(one)?.isRunning === true,
     );
-    if (typeof room === "object") room.ends.destroy();
+    if (typeof eviction === "object") eviction.evict.destroy();
     this.#sockets.add(caller, socket);
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       deadline.clear();
       this.#sockets.delete(caller, socket);
     });
-    if (room === "none") socket.destroy();
+    if (eviction === "none") socket.destroy();
     return deadline;
   }
 

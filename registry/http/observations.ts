@@ -16,7 +16,7 @@ import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
-import { foundServices } from "../model/found-services.ts";
+import { undeclaredServices } from "../model/undeclared-services.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 
 type Proposed = Omit<ProposalView, "yaml" | "warnings">;
@@ -31,7 +31,7 @@ export class Observations {
   }
 
   /** Replaces the host's earlier observation, and deletes those of hosts that are not among `members`. */
-  keep(host: HostRecord, seen: Observation, members: readonly HostRecord[]): void {
+  save(host: HostRecord, seen: Observation, members: readonly HostRecord[]): void {
     const path = this.#pathOf(host);
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
     const text = `${membershipOf(host)}\n${JSON.stringify({ ...seen, host: host.name })}`;
@@ -46,7 +46,7 @@ export class Observations {
   /** From the observations of the mesh's hosts. */
   proposal(state: MeshState): ProposalView {
     const { hosts, resources } = state;
-    const reserved = foundServices(state).map(({ name }) => name);
+    const reserved = undeclaredServices(state).map(({ name }) => name);
     const members = hosts.map((one) => [one.name, membershipOf(one), one.addresses]);
     const key = JSON.stringify([members, reserved]);
     if (this.#cached?.key !== key) this.#cached = { key, view: this.#propose(hosts, reserved) };
@@ -65,12 +65,12 @@ export class Observations {
     const owners = new Map(hosts.flatMap((host) => host.addresses.map((one) => [one, host.name])));
     const seen = hosts.flatMap((host) => this.#read(host) ?? []);
     // A host that claimed another host's address would be credited with that host's calls.
-    const believed = seen.map((one) => ({
+    const trusted = seen.map((one) => ({
       ...one,
       addresses: one.addresses.filter((address) => (owners.get(address) ?? one.host) === one.host),
     }));
-    const proposal = propose(believed, reserved);
-    const observed = believed.map(({ host, from, until }) => ({ host, from, until }));
+    const proposal = propose(trusted, reserved);
+    const observed = trusted.map(({ host, from, until }) => ({ host, from, until }));
     return { ...proposal, observed };
   }
 

@@ -1,5 +1,5 @@
 // Where a host is reached beside its first address.
-import { addressForOthers } from "../catalog/addresses.ts";
+import { advertisableAddress } from "../catalog/addresses.ts";
 import type { HostRecord } from "../store/store.ts";
 
 /** Beside the first. */
@@ -16,7 +16,7 @@ export function otherAddresses(
   const isProven =
     remoteAddress !== undefined &&
     own.includes(remoteAddress) &&
-    addressForOthers(remoteAddress) === remoteAddress &&
+    advertisableAddress(remoteAddress) === remoteAddress &&
     !addresses.includes(remoteAddress) &&
     !isHere;
   return isProven ? [...known, remoteAddress].slice(0, OTHER_ADDRESSES_MAX) : known;

@@ -12,13 +12,13 @@ type Env = { Bindings: Bindings };
 type Topic = (c: Context<Env>) => Promise<unknown>;
 
 export const topic =
-  <T>(question: z.ZodType<T>, answer: (question: T) => unknown): Topic =>
+  <T>(schema: z.ZodType<T>, handler: (schema: T) => unknown): Topic =>
   async (c) => {
-    const body = await readBody(c, question);
-    return body.ok ? answer(body.value) : body.error;
+    const body = await readBody(c, schema);
+    return body.ok ? handler(body.value) : body.error;
   };
 
-export const minuteQuestion = z.strictObject({ minute: z.int().min(0).max(1e9) });
+export const minuteQuery = z.strictObject({ minute: z.int().min(0).max(1e9) });
 
 export function shareRoutes(
   { trustDomain, ownId }: { readonly trustDomain: string; readonly ownId: string },
@@ -30,10 +30,10 @@ export function shareRoutes(
       ? next()
       : refuse(c, 403, "forbidden", "only a config server of this mesh may ask this");
   });
-  for (const [name, answer] of Object.entries(topics))
+  for (const [name, handler] of Object.entries(topics))
     routes.post(`/servers/${name}`, bounded(BODY_BYTES_MAX), async (c) => {
       if (c.req.query("from") === ownId) return c.json({ server: ownId });
-      const share = await answer(c);
+      const share = await handler(c);
       return share instanceof Response ? share : c.json({ server: ownId, share });
     });
   return routes;

@@ -3,17 +3,17 @@
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { RETURN_MS } from "../controllers/host-addresses.ts";
-import type { Claimant, Seats } from "../push/clone-detector.ts";
+import type { Candidate, CloneDetector } from "../push/clone-detector.ts";
 import type { HostRecord } from "../store/store.ts";
 
 /** A copied machine usually opens its session within this time after its first report. */
-export const COPY_SHOWS_MS = 3_000;
+export const CLONE_APPEARS_MS = 3_000;
 
 /** `unproven`: a copy, or the host at a new address that is not stored yet. Agents repeat such a report. */
 export type Sender = "host" | "copy" | "unproven";
 
 export interface SenderDeps {
-  readonly seats: Pick<Seats, "isCopy" | "holderOf">;
+  readonly cloneDetector: Pick<CloneDetector, "isCopy" | "holderOf">;
   readonly clock: Clock;
   readonly timers: Timers;
   /** Of this server; monotonic. */
@@ -25,11 +25,11 @@ export interface SenderDeps {
 /** `ownAddresses` of the sender are those in its report. A hostile copy can lie there, but it can also take the host's place. */
 export async function senderOfReport(
   { addresses, areAddressesPinned }: Pick<HostRecord, "addresses" | "areAddressesPinned">,
-  sender: Claimant,
+  sender: Candidate,
   deps: SenderDeps,
 ): Promise<Sender> {
-  const { seats, clock, startedMs, isElsewhere } = deps;
-  if (seats.isCopy(sender)) return "copy";
+  const { cloneDetector, clock, startedMs, isElsewhere } = deps;
+  if (cloneDetector.isCopy(sender)) return "copy";
   const { host, remoteAddress, ownAddresses = [] } = sender;
   const [home = ""] = addresses;
   if (remoteAddress === undefined || addresses.includes(remoteAddress)) return "host";
@@ -48,34 +48,40 @@ export async function senderOfReport(
 
 /** Undefined: this server has no session of the host, or that session may be a copy's too. */
 async function senderBySession(
-  sender: Claimant,
+  sender: Candidate,
   home: string,
-  { seats, timers }: SenderDeps,
+  { cloneDetector, timers }: SenderDeps,
 ): Promise<Sender | undefined> {
-  const holder = seats.holderOf(sender.host);
+  const holder = cloneDetector.holderOf(sender.host);
   if (holder === undefined) return undefined;
   const machine = machineOf(sender, holder, home);
   if (machine === "other") return "unproven";
   if (machine === "unknown") {
-    await new Promise<void>((resolve) => timers.after(COPY_SHOWS_MS, resolve));
-    if (seats.isCopy(sender)) return "copy";
+    await new Promise<void>((resolve) => timers.after(CLONE_APPEARS_MS, resolve));
+    if (cloneDetector.isCopy(sender)) return "copy";
   }
   return addressesOf(holder, home).includes(home) ? "host" : undefined;
 }
 
 /** Compares the sender with the session's machine. `unknown`: one of them may be behind address translation, or the session lists no addresses. */
-function machineOf(sender: Claimant, holder: Claimant, home: string): "same" | "other" | "unknown" {
-  const seat = holder.remoteAddress ?? home;
+function machineOf(
+  sender: Candidate,
+  holder: Candidate,
+  home: string,
+): "same" | "other" | "unknown" {
+  const sessionAddress = holder.remoteAddress ?? home;
   const { remoteAddress: from = home, ownAddresses } = sender;
   if (addressesOf(holder, home).includes(from)) return "same";
-  if (ownAddresses?.includes(seat)) return ownAddresses.includes(from) ? "same" : "unknown";
+  if (ownAddresses?.includes(sessionAddress))
+    return ownAddresses.includes(from) ? "same" : "unknown";
   // An older agent lists no addresses, and its IPv4 is often translated where its IPv6 is not.
-  if (ownAddresses === undefined && ipFamily(from) === 4 && ipFamily(seat) === 6) return "unknown";
-  return holder.ownAddresses?.includes(seat) === true ? "other" : "unknown";
+  if (ownAddresses === undefined && ipFamily(from) === 4 && ipFamily(sessionAddress) === 6)
+    return "unknown";
+  return holder.ownAddresses?.includes(sessionAddress) === true ? "other" : "unknown";
 }
 
 /** A call by loopback comes from the host's first address. */
-const addressesOf = (who: Claimant, home: string): readonly string[] => [
+const addressesOf = (who: Candidate, home: string): readonly string[] => [
   who.remoteAddress ?? home,
   ...(who.ownAddresses ?? []),
 ];

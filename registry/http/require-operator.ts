@@ -14,7 +14,7 @@ import {
   operatorOf,
   rolesOf,
 } from "../auth/operator-token.ts";
-import type { LoginBook, SessionRefusal } from "../auth/session-store.ts";
+import type { SessionRefusal, SessionStore } from "../auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import type { Store } from "../store/store.ts";
 import { readBody, refuse, tooSoon } from "./errors.ts";
@@ -38,8 +38,8 @@ const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a 
 
 type Self = LoginResponse & { readonly roles: readonly Role[] };
 
-export interface DoorDeps {
-  readonly people: LoginBook;
+export interface OperatorAuthDeps {
+  readonly userSessions: SessionStore;
   readonly limits: Limits;
   readonly log: Log;
   readonly store: Store;
@@ -58,7 +58,7 @@ export type OperatorEnv = {
   };
 };
 
-export const onlyOperators = (deps: DoorDeps) =>
+export const onlyOperators = (deps: OperatorAuthDeps) =>
   createMiddleware<OperatorEnv>(async (c, next) => {
     c.set("admitAgain", () => admit(c, deps));
     const refusal = await admit(c, deps);
@@ -82,7 +82,10 @@ export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];
 
 /** Undefined: come in. */
-async function admit(c: Context<OperatorEnv>, deps: DoorDeps): Promise<Response | undefined> {
+async function admit(
+  c: Context<OperatorEnv>,
+  deps: OperatorAuthDeps,
+): Promise<Response | undefined> {
   const found = await identify(c, deps);
   if (!found.ok) return refuse(c, 401, "unauthorized", found.error, { next: LOG_IN_AGAIN });
   const { operator, roles } = found.value;
@@ -102,7 +105,7 @@ async function admit(c: Context<OperatorEnv>, deps: DoorDeps): Promise<Response 
 /** The local secret, an operator's token, or a person's session. The error says why the request has none of these. */
 async function identify(
   c: Context,
-  { store, people, clock, localSha256 }: DoorDeps,
+  { store, userSessions, clock, localSha256 }: OperatorAuthDeps,
 ): Promise<Result<Self, string>> {
   const secret = bearerOf(c);
   if (secret === undefined) return err("this needs an operator's token: run `meshctl login`");
@@ -116,9 +119,9 @@ async function identify(
     return ok({ operator: name, roles: rolesOf(operator.value), expiresAtMs });
   }
   if (operator.error === "expired") return err(OPERATOR_REFUSALS.expired);
-  const person = await people.find(secret, false);
-  if (!person.ok) return err(SESSION_REFUSALS[person.error]);
-  const { name, roles, expiresAtMs, subjects } = person.value;
+  const session = await userSessions.find(secret, false);
+  if (!session.ok) return err(SESSION_REFUSALS[session.error]);
+  const { name, roles, expiresAtMs, subjects } = session.value;
   return ok({ operator: name, roles, expiresAtMs, subjects });
 }
 

@@ -2,7 +2,12 @@
 // registry/tests/roles.test.ts tries every route with every role.
 import type { Context } from "hono";
 import { matchedRoutes } from "hono/route";
-import { isAdmin, type Role, tappedBy, writtenBy } from "../../agent/api/operator/roles.ts";
+import {
+  isAdmin,
+  type Role,
+  tappableNamespaces,
+  writableNamespaces,
+} from "../../agent/api/operator/roles.ts";
 
 /** `write`: a writer of any namespace. The route must then check each resource with writerCheck().
  *  `tap`: a tap role of any namespace. The route must then check the target with mayTap(). */
@@ -58,6 +63,8 @@ function needAt({ req }: Context, route: string): Need {
 
 export function meets(roles: readonly Role[], need: Need): boolean {
   if (isAdmin(roles)) return true;
-  if (need === "tap") return tappedBy(roles).length > 0;
-  return need === "read" ? roles.length > 0 : need === "write" && writtenBy(roles).length > 0;
+  if (need === "tap") return tappableNamespaces(roles).length > 0;
+  return need === "read"
+    ? roles.length > 0
+    : need === "write" && writableNamespaces(roles).length > 0;
 }

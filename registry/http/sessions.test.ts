@@ -7,11 +7,11 @@ import { keepAlive, PING_INTERVAL_MS } from "./sessions.ts";
 test("an agent that keeps sending gets no ping, and is dropped two intervals after its last frame", () => {
   const clock = new VirtualClock();
   const ws = Object.assign(new EventEmitter(), { ping: mock(), terminate: mock() });
-  let heardAtMs = clock.nowMs();
-  keepAlive(ws as unknown as WebSocket, clock, () => clock.nowMs() - heardAtMs);
+  let receivedAtMs = clock.nowMs();
+  keepAlive(ws as unknown as WebSocket, clock, () => clock.nowMs() - receivedAtMs);
   for (let second = 0; second < 33; second++) {
     clock.pass(1_000);
-    heardAtMs = clock.nowMs();
+    receivedAtMs = clock.nowMs();
   }
   expect(ws.ping).not.toHaveBeenCalled();
   clock.pass(2 * PING_INTERVAL_MS - 1);

@@ -95,17 +95,20 @@ export class Sessions {
     );
   }
 
-  #serve(ws: WebSocket, socket: TLSSocket, who: AgentPeer): void {
-    const { host } = who;
+  #serve(ws: WebSocket, socket: TLSSocket, agent: AgentPeer): void {
+    const { host } = agent;
     const silentMs = silenceOf(ws, this.#deps.clock);
-    const session = this.#deps.hub.connect(who, socketOf(ws, socket, silentMs, this.#deps.timers));
+    const session = this.#deps.hub.connect(
+      agent,
+      socketOf(ws, socket, silentMs, this.#deps.timers),
+    );
     if (session === undefined) {
       ws.close(1013, "this server has all the sessions it takes");
       return;
     }
     const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
     const isTooMuch = (bytes: number): boolean => {
-      if (this.#deps.limits.said(host, who.remoteAddress, bytes) === 0) return false;
+      if (this.#deps.limits.sessionMessage(host, agent.remoteAddress, bytes) === 0) return false;
       session.close(1008, "the agent says too much");
       return true;
     };
@@ -127,10 +130,10 @@ export class Sessions {
   /** Whatever a message does ends its own session at most. */
   #receive(session: AgentSession, data: Buffer): void {
     try {
-      const answered = session.watchesAnswered;
+      const repliesBefore = session.watchReplyCount;
       session.receive(String(data));
-      if (session.watchesAnswered > answered)
-        this.#deps.limits.answered(session.host, session.remoteAddress, data.length);
+      if (session.watchReplyCount > repliesBefore)
+        this.#deps.limits.refundTapReply(session.host, session.remoteAddress, data.length);
     } catch (cause) {
       const { host } = session;
       this.#deps.log.error("an agent's message failed: this is a bug", {
@@ -150,16 +153,16 @@ const addressesIn = (header: string | string[] | undefined): readonly string[] =
 /** What shows that an agent is there; they ping every second. */
 const SIGNS_OF_LIFE = ["ping", "pong", "message"] as const;
 /** Also where the last sign is old: what came while this process was busy is read first. */
-const ANSWER_MIN_MS = 250;
+const PROBE_WAIT_MIN_MS = 250;
 
 /** Returns a function that gives the time since the last sign of life. */
 function silenceOf(ws: WebSocket, clock: Clock): () => number {
-  let heardAtMs = clock.nowMs();
+  let lastSignAtMs = clock.nowMs();
   const onSign = (): void => {
-    heardAtMs = clock.nowMs();
+    lastSignAtMs = clock.nowMs();
   };
   for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
-  return () => clock.nowMs() - heardAtMs;
+  return () => clock.nowMs() - lastSignAtMs;
 }
 
 function socketOf(
@@ -179,7 +182,7 @@ function socketOf(
         socket.write(textFrame(text), (cause) => (cause ? reject(cause) : resolve()));
       }),
     close: (code, reason) => ws.close(code, reason),
-    answers: (silenceMaxMs) =>
+    isAlive: (silenceMaxMs) =>
       new Promise((resolve) => {
         const settle = (isThere: boolean) => (): void => {
           timer.cancel();
@@ -189,7 +192,7 @@ function socketOf(
         };
         const [onSign, onEnd] = [settle(true), settle(false)];
         const leftMs = silenceMaxMs - silentMs();
-        const timer = timers.after(Math.max(ANSWER_MIN_MS, leftMs), onEnd);
+        const timer = timers.after(Math.max(PROBE_WAIT_MIN_MS, leftMs), onEnd);
         for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
         ws.on("close", onEnd);
         if (ws.readyState === ws.OPEN) ws.ping();
@@ -205,22 +208,22 @@ export function keepAlive(
   timers: Timers,
   silentMs = (): number => PING_INTERVAL_MS,
 ): () => void {
-  let isAnswered = true;
+  let hasPong = true;
   const tick = (): void => {
-    if (!isAnswered) {
+    if (!hasPong) {
       ws.terminate();
       return;
     }
     const leftMs = PING_INTERVAL_MS - silentMs();
     if (leftMs <= 0) {
-      isAnswered = false;
+      hasPong = false;
       ws.ping();
     }
     timer = timers.after(leftMs > 0 ? leftMs : PING_INTERVAL_MS, tick);
   };
   let timer = timers.after(PING_INTERVAL_MS, tick);
   ws.on("pong", () => {
-    isAnswered = true;
+    hasPong = true;
   });
   return () => timer.cancel();
 }

@@ -24,7 +24,7 @@ const get = (path: string, token = mesh.operatorToken) =>
 test("metrics and targets need an operator's token", async () => {
   for (const path of ["/metrics", "/v1/prometheus/targets"]) {
     expect((await get(path, "unknown")).status).toBe(401);
-    expect((await mesh.askAs("north", "GET", path)).status).toBe(401);
+    expect((await mesh.requestAs("north", "GET", path)).status).toBe(401);
   }
 });
 
@@ -32,8 +32,13 @@ test("only the host's own certificate gets the name of the metrics port, and onl
   const own = hostIdentity(TRUST_DOMAIN, "north");
   const hasName = async (identity: string, isForMetrics: boolean) => {
     const body = { csrs: [(await createCsr(identity)).csrPem], isForMetrics };
-    const answer = await mesh.askAs<CertificateResponse>("north", "POST", "/v1/certificates", body);
-    const leaf = new X509Certificate(answer.body.issued[0]?.certificates[0] ?? "");
+    const response = await mesh.requestAs<CertificateResponse>(
+      "north",
+      "POST",
+      "/v1/certificates",
+      body,
+    );
+    const leaf = new X509Certificate(response.body.issued[0]?.certificates[0] ?? "");
     return leaf.subjectAltName?.includes(METRICS_SERVER_NAME);
   };
   expect(await hasName(own, true)).toBe(true);
@@ -43,10 +48,10 @@ test("only the host's own certificate gets the name of the metrics port, and onl
 
 test("the server counts validations, refused certificates and requests by their declared route", async () => {
   await mesh.declare("north", "web");
-  await mesh.ask("POST", "/v1/apply", { documents: [{ kind: "Nonsense" }] });
-  await mesh.askAs("north", "POST", "/v1/certificates", { csrs: ["nonsense"] });
-  await mesh.ask("DELETE", "/v1/hosts/made-up");
-  await mesh.ask("GET", "/made-up");
+  await mesh.request("POST", "/v1/apply", { documents: [{ kind: "Nonsense" }] });
+  await mesh.requestAs("north", "POST", "/v1/certificates", { csrs: ["nonsense"] });
+  await mesh.request("DELETE", "/v1/hosts/made-up");
+  await mesh.request("GET", "/made-up");
   const text = await (await get("/metrics")).text();
   expect(text.split("\n")).toEqual(
     expect.arrayContaining([
@@ -78,7 +83,7 @@ test("a host stays a target without a session, and leaves the list when it is ex
     "path=/a%3Fb",
   ])
     expect((await get(`/v1/prometheus/targets?${query}`)).status).toBe(400);
-  await mesh.ask("DELETE", "/v1/hosts/north");
+  await mesh.request("DELETE", "/v1/hosts/north");
   expect(await targets()).toEqual([]);
 });
 

@@ -12,18 +12,22 @@ import {
 } from "../../agent/observe/metrics/prometheus.ts";
 import { addressBlocks, isBlock } from "../../agent/policy/match/address-block.ts";
 import type { Issuer } from "../ca/issuer.ts";
-import type { SecretBook } from "../credentials/kept-secrets.ts";
+import type { SecretCodec } from "../credentials/stored-secrets.ts";
 import { refuse } from "../http/errors.ts";
-import { type DoorDeps, type OperatorEnv, onlyOperators } from "../http/require-operator.ts";
+import {
+  type OperatorAuthDeps,
+  type OperatorEnv,
+  onlyOperators,
+} from "../http/require-operator.ts";
 import type { Hub } from "../push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";
 
-export interface MetricsRoutesDeps extends DoorDeps {
+export interface MetricsRoutesDeps extends OperatorAuthDeps {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly meter: ServerMeter;
-  readonly secrets: SecretBook;
+  readonly secrets: SecretCodec;
   readonly version: string;
   /** This server reaches its store. */
   isReady(): boolean;
@@ -72,7 +76,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
 
 function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
   const { latest } = hub;
-  const sessions = [...hub.seated];
+  const sessions = [...hub.activeSessions];
   const counts = [...Map.groupBy(sessions, ({ agentVersion }) => agentVersion)]
     .map(([version, all]) => [{ version }, all.length] as const)
     .sort((a, b) => b[1] - a[1]);
@@ -103,7 +107,7 @@ async function expiryFamilies(
   tokenExpiresAtMs: number | undefined,
 ): Promise<Family[]> {
   const expiryOf = (pem = ""): number => Date.parse(new X509Certificate(pem).validTo) / 1_000;
-  const { credentialsEnding = [] } = secrets.endingSoon(await store.state(), clock.wallMs());
+  const { credentialsEnding = [] } = secrets.expiringSoon(await store.state(), clock.wallMs());
   return [
     familyOf(
       "citadel_server_root_cert_expiry_timestamp",

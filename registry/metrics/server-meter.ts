@@ -82,7 +82,7 @@ export class ServerMeter implements PushMeter {
     else this.#counter(REFUSALS[refusal] ?? "citadel_server_csr_parsing_err_count").add();
   }
 
-  answered(route: string, status: number): void {
+  onResponse(route: string, status: number): void {
     this.#counter("ironmesh_server_requests_total", { route, code: String(status) }).add();
     if (route !== "POST /v1/apply") return;
     if (status === 200) this.#counter("galley_validation_passed").add();

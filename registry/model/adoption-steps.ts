@@ -89,17 +89,17 @@ export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
   notes: step.notes,
 });
 
-export function updated(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
+export function updateStep(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
   const step = { ...host.step, ...change };
   const line = `adopt ${stepTitle(step.checks)}: ${what}`;
   return { put: [], remove: [], putHosts: [{ ...host, step }], what: [line] };
 }
 
 /** Also revokes the grant that the step made. */
-export function undone(host: StepHost, notes: readonly string[]): StepChange {
+export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
   const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
   const change = { phase: "undone", put: [], remove: [], notes } as const;
-  return updated({ ...host, serviceAccounts }, change, `undone: ${notes[0] ?? "no reason"}`);
+  return updateStep({ ...host, serviceAccounts }, change, `undone: ${notes[0] ?? "no reason"}`);
 }
 
 /**
@@ -119,7 +119,7 @@ export function undoForEdit(
     keys.has(keyText(keyOf(document))) ? document : [],
   );
   const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
-  return edited && undone(host, [`${who} changed ${titleOf(edited)} during the step`]);
+  return edited && undoStep(host, [`${who} changed ${titleOf(edited)} during the step`]);
 }
 
 /** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
@@ -130,7 +130,7 @@ export function laterUndo(
   const host = pendingIn(hosts);
   if (host === undefined || host.step.phase === "preparing") return undefined;
   const isEnded = putHosts.some(({ name }) => name === host.name);
-  return isEnded || put.length + remove.length === 0 ? undefined : undone(host, []);
+  return isEnded || put.length + remove.length === 0 ? undefined : undoStep(host, []);
 }
 
 function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
@@ -174,35 +174,39 @@ export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs:
 }
 
 /** `from`: a party of the pending step. A repeated or untimely report changes nothing, so a host can cause only a few versions. */
-export function reported(
+export function applyStepReport(
   state: MeshState,
   host: StepHost,
   from: string,
-  { event, notes, places = [] }: StepReport,
+  { event, notes, places: listenAddresses = [] }: StepReport,
   nowMs: number,
 ): StepChange {
   const { step } = host;
   const isOwn = from === host.name;
   const allNotes = [...step.notes, ...notes].slice(0, NOTES_MAX);
   if (event === "failed") return failed(host, from, notes);
-  if (isOwn && event === "ready" && step.isLocating === true) return located(host, places);
+  if (isOwn && event === "ready" && step.isLocating === true) return located(host, listenAddresses);
   if (!isOwn && event === "ready" && step.phase === "preparing" && !step.ready.includes(from))
-    return updated(host, { ready: [...step.ready, from] }, `${from} is ready to probe`);
+    return updateStep(host, { ready: [...step.ready, from] }, `${from} is ready to probe`);
   if (!isOwn && event === "passed" && step.phase === "watching" && !step.passed.includes(from))
-    return updated(host, { passed: [...step.passed, from], notes: allNotes }, `${from} probed it`);
+    return updateStep(
+      host,
+      { passed: [...step.passed, from], notes: allNotes },
+      `${from} probed it`,
+    );
   if (isOwn && event === "armed" && step.phase === "preparing") return armed(host, nowMs);
   if (isOwn && event === "applied" && step.phase === "applying")
-    return updated(host, { phase: "watching", notes: allNotes }, "applied");
+    return updateStep(host, { phase: "watching", notes: allNotes }, "applied");
   if (isOwn && event === "kept" && step.phase !== "preparing") return kept(state, host, allNotes);
   return NO_CHANGE;
 }
 
 /** Other hosts probe only addresses that the host has proven to be its own, so a hostile host cannot aim them at a third party. */
-function located(host: StepHost, places: NonNullable<StepReport["places"]>): StepChange {
+function located(host: StepHost, listenAddresses: NonNullable<StepReport["places"]>): StepChange {
   const { checks } = host.step;
   const ports = checks.ports.map((one) => {
     const { address = host.addresses[0] ?? "" } =
-      places.find(({ port }) => port === one.port) ?? {};
+      listenAddresses.find(({ port }) => port === one.port) ?? {};
     return host.addresses.includes(address) ? { ...one, address } : one;
   });
   const hidden = ports.flatMap(({ port, address }) => (address === undefined ? port : []));
@@ -211,14 +215,14 @@ function located(host: StepHost, places: NonNullable<StepReport["places"]>): Ste
     (port) => `port ${port} is not verified from other hosts: the server does not know its address`,
   );
   const change = { checks: { ...checks, ports, probes }, notes: notes.slice(0, NOTES_MAX) };
-  return updated(host, { ...change, isLocating: false }, "found the app's addresses");
+  return updateStep(host, { ...change, isLocating: false }, "found the app's addresses");
 }
 
 /** An operator's confirmation overrules other hosts' probes. */
 function failed(host: StepHost, from: string, notes: readonly string[]): StepChange {
-  if (from === host.name) return undone(host, notes);
+  if (from === host.name) return undoStep(host, notes);
   if (host.step.confirmedBy !== undefined) return NO_CHANGE;
-  return undone(host, [...notes, `reported by ${from}`]);
+  return undoStep(host, [...notes, `reported by ${from}`]);
 }
 
 function armed(host: StepHost, nowMs: number): StepChange {
@@ -232,7 +236,7 @@ function armed(host: StepHost, nowMs: number): StepChange {
     .map((one) => `not verified from ${one}: its agent did not answer`);
   const notes = [...host.step.notes, ...silent].slice(0, NOTES_MAX);
   const untilMs = nowMs + undoAfterMs(checks);
-  return updated(
+  return updateStep(
     { ...host, serviceAccounts },
     {
       phase: "applying",
@@ -258,8 +262,8 @@ function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepC
   );
   const changed = edited?.document ?? deleted;
   if (changed !== undefined)
-    return undone(host, [`an operator changed ${titleOf(changed)} during the step`]);
-  const change = updated(host, { phase: "kept", put: [], remove: [], notes }, "kept");
+    return undoStep(host, [`an operator changed ${titleOf(changed)} during the step`]);
+  const change = updateStep(host, { phase: "kept", put: [], remove: [], notes }, "kept");
   const what = editLines(editsOf(state, put, remove));
   return { ...change, put, remove, what: [...change.what, ...what] };
 }

@@ -19,8 +19,8 @@ export function editLines(edits: readonly Edit[]): string[] {
     if (leftChars <= 0) return auditLine(what);
     const all = [...differences(partsOf(before), partsOf(after), "")];
     const more = all.length - CHANGES_PER_RESOURCE_MAX;
-    const shown = all.slice(0, CHANGES_PER_RESOURCE_MAX);
-    const line = auditLine(what, more > 0 ? [...shown, { path: `(${more} more)` }] : shown);
+    const listed = all.slice(0, CHANGES_PER_RESOURCE_MAX);
+    const line = auditLine(what, more > 0 ? [...listed, { path: `(${more} more)` }] : listed);
     leftChars -= line.length - what.length;
     return line;
   });
@@ -41,7 +41,7 @@ function* differences(
   if (Array.isArray(before) && Array.isArray(after) && before.length === after.length) {
     for (const [i, one] of before.entries()) yield* differences(one, after[i], `${path}[${i}]`);
   } else if (isMapping(before) && isMapping(after)) yield* fieldDifferences(before, after, path);
-  else yield changeOf(path, before, after, (value) => shownJson(value, isOfRegex));
+  else yield changeOf(path, before, after, (value) => redactedJson(value, isOfRegex));
 }
 
 function* fieldDifferences(before: Mapping, after: Mapping, path: string): Iterable<FieldChange> {
@@ -60,14 +60,14 @@ const changeOf = (
   path: string,
   before: unknown,
   after: unknown,
-  show: (value: unknown) => string,
+  format: (value: unknown) => string,
 ): FieldChange => ({
   path: cut(path),
-  ...(before === undefined ? {} : { before: cut(show(before)) }),
-  ...(after === undefined ? {} : { after: cut(show(after)) }),
+  ...(before === undefined ? {} : { before: cut(format(before)) }),
+  ...(after === undefined ? {} : { after: cut(format(after)) }),
 });
 
-const shownJson = (value: unknown, isOfRegex: boolean): string =>
+const redactedJson = (value: unknown, isOfRegex: boolean): string =>
   JSON.stringify(value, function hide(this: unknown, name, inner: unknown) {
     if (isSecret(name, this)) return HIDDEN;
     if (typeof inner !== "string") return inner;

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { credentialsByHost, gatewayHostsOf } from "./gateway-secrets.ts";
 
-const EDGE = (name: string, labels: string): string => `
+const GATEWAY_WORKLOAD = (name: string, labels: string): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: ${name}, namespace: infra, labels: { ${labels} } }
@@ -44,28 +44,31 @@ const given = (yaml: string): string[] =>
   [...credentialsByHost(stateOf(yaml))].flatMap(([host, names]) => (names.has("shop") ? host : []));
 
 test("a Gateway of the Gateway API gives its certificates to the hosts that serve it, and to no others", () => {
-  const edges = EDGE("one", "app: a") + EDGE("two", "app: b") + EDGE("three", "app: a");
-  expect(given(edges + GATEWAY("{ name: shop }"))).toEqual(["one", "two"]);
+  const gateways =
+    GATEWAY_WORKLOAD("one", "app: a") +
+    GATEWAY_WORKLOAD("two", "app: b") +
+    GATEWAY_WORKLOAD("three", "app: a");
+  expect(given(gateways + GATEWAY("{ name: shop }"))).toEqual(["one", "two"]);
   const some = GATEWAY("{ name: shop }", "\n  infrastructure: { labels: { app: a } }");
-  expect(given(edges + some)).toEqual(["one"]);
-  expect(given(edges + GATEWAY("{ name: shop }") + FOREIGN)).toEqual([]);
-  const far = GATEWAY("{ name: shop, namespace: certs }");
-  expect(given(edges + far)).toEqual([]);
-  expect(given(edges + far + GRANT)).toEqual(["one", "two"]);
+  expect(given(gateways + some)).toEqual(["one"]);
+  expect(given(gateways + GATEWAY("{ name: shop }") + FOREIGN)).toEqual([]);
+  const otherNamespace = GATEWAY("{ name: shop, namespace: certs }");
+  expect(given(gateways + otherNamespace)).toEqual([]);
+  expect(given(gateways + otherNamespace + GRANT)).toEqual(["one", "two"]);
 });
 
 test("hosts that ask clients for certificates get the authorities that a Gateway names", () => {
   const validation = "{ caCertificateRefs: [{ kind: ConfigMap, name: shop }] }";
-  const asking = `\n  tls: { frontend: { default: { validation: ${validation} } } }`;
-  const edges = EDGE("one", "app: a") + EDGE("three", "app: a");
-  expect(given(edges + GATEWAY("{ name: other }"))).toEqual([]);
-  expect(given(edges + GATEWAY("{ name: other }", asking))).toEqual(["one"]);
+  const clientValidation = `\n  tls: { frontend: { default: { validation: ${validation} } } }`;
+  const gateways = GATEWAY_WORKLOAD("one", "app: a") + GATEWAY_WORKLOAD("three", "app: a");
+  expect(given(gateways + GATEWAY("{ name: other }"))).toEqual([]);
+  expect(given(gateways + GATEWAY("{ name: other }", clientValidation))).toEqual(["one"]);
 });
 
 test("hosts that serve a Gateway get its certificate for backends, and the authorities of backends", () => {
-  const edges = EDGE("one", "app: a") + EDGE("three", "app: a");
+  const gateways = GATEWAY_WORKLOAD("one", "app: a") + GATEWAY_WORKLOAD("three", "app: a");
   const client = "\n  tls: { backend: { clientCertificateRef: { name: shop } } }";
-  expect(given(edges + GATEWAY("{ name: other }", client))).toEqual(["one"]);
+  expect(given(gateways + GATEWAY("{ name: other }", client))).toEqual(["one"]);
   const policy = `
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy
@@ -74,14 +77,14 @@ spec:
   targetRefs: [{ group: "", kind: Service, name: app }]
   validation: { hostname: app.example.com, caCertificateRefs: [{ group: "", kind: ConfigMap, name: shop }] }
 ---`;
-  expect(given(edges + GATEWAY("{ name: other }") + policy)).toEqual(["one"]);
-  expect(given(edges + policy)).toEqual([]);
+  expect(given(gateways + GATEWAY("{ name: other }") + policy)).toEqual(["one"]);
+  expect(given(gateways + policy)).toEqual([]);
 });
 
 test("a private key goes only where its certificate is shown", () => {
-  const edge = EDGE("one", "app: a");
+  const gateway = GATEWAY_WORKLOAD("one", "app: a");
   const partOf = (yaml: string) =>
-    credentialsByHost(stateOf(edge + yaml))
+    credentialsByHost(stateOf(gateway + yaml))
       .get("one")
       ?.get("shop");
   const frontend = `\n  tls: { frontend: { default: { validation: { caCertificateRefs: [{ kind: ConfigMap, name: shop }] } } } }`;
@@ -98,7 +101,7 @@ spec: { host: partner.example, trafficPolicy: { tls: { mode: ${mode}, credential
 });
 
 test("the certificate of a ListenerSet's listener goes where its Gateway is served", () => {
-  const edges = EDGE("one", "app: a") + EDGE("three", "app: a");
+  const gateways = GATEWAY_WORKLOAD("one", "app: a") + GATEWAY_WORKLOAD("three", "app: a");
   const set = `
 apiVersion: gateway.networking.k8s.io/v1
 kind: ListenerSet
@@ -108,19 +111,22 @@ spec:
   listeners: [{ name: https, port: 443, protocol: HTTPS, tls: { certificateRefs: [{ name: shop }] } }]
 ---`;
   const taking = "\n  allowedListeners: { namespaces: { from: Same } }";
-  expect(given(edges + GATEWAY("{ name: other }", taking) + set)).toEqual(["one"]);
-  expect(given(edges + GATEWAY("{ name: other }") + set)).toEqual([]);
+  expect(given(gateways + GATEWAY("{ name: other }", taking) + set)).toEqual(["one"]);
+  expect(given(gateways + GATEWAY("{ name: other }") + set)).toEqual([]);
 });
 
 test("a DestinationRule gives its credential to the callers that it picks, and else to gateways", () => {
-  const app = EDGE("two", "app: b").replace("process: { agent: true }", "process: { user: b }");
+  const app = GATEWAY_WORKLOAD("two", "app: b").replace(
+    "process: { agent: true }",
+    "process: { user: b }",
+  );
   const rule = (more: string, credential = "credentialName: shop"): string => `
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: partner, namespace: infra }
 spec: { host: partner.example, trafficPolicy: { tls: { mode: SIMPLE${credential && `, ${credential}`} } }${more} }
 ---`;
-  const hosts = EDGE("one", "app: a") + app + EDGE("three", "app: a");
+  const hosts = GATEWAY_WORKLOAD("one", "app: a") + app + GATEWAY_WORKLOAD("three", "app: a");
   expect(given(hosts + rule(""))).toEqual(["one"]);
   expect(given(hosts + rule("", ""))).toEqual([]);
   expect(given(hosts + rule(", workloadSelector: { matchLabels: { app: b } }"))).toEqual(["two"]);

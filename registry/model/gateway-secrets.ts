@@ -5,12 +5,12 @@ import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import { authoritiesBeside } from "../../agent/base/net/tls-settings.ts";
+import { caCredentialOf } from "../../agent/base/net/tls-settings.ts";
 import { isExportedTo } from "../../agent/policy/match/exported.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { MeshState, SealedSecret } from "../store/store.ts";
-import { edgeGateways } from "./gateways.ts";
+import { normalizedGateways } from "./gateways.ts";
 import { withSelectedHosts } from "./selected-hosts.ts";
 
 const CREDENTIAL = "credential/";
@@ -42,12 +42,12 @@ export function credentialsByHost({
   hosts,
 }: Pick<MeshState, "resources" | "hosts">): ReadonlyMap<string, NeededCredentials> {
   const found = new Map<string, Map<string, CredentialPart>>();
-  const gateways = edgeGateways(resources).flatMap(({ servers, forBackends, isFor }) => {
+  const gateways = normalizedGateways(resources).flatMap(({ servers, forBackends, isFor }) => {
     const { certificates, authorities } = forBackends;
     const credentials = [
       ...servers.flatMap(credentialsOf),
-      ...shown(certificates),
-      ...believed(authorities),
+      ...asCertificates(certificates),
+      ...asTrustedCas(authorities),
     ];
     return credentials.length === 0 ? [] : { credentials, isFor };
   });
@@ -58,9 +58,9 @@ export function credentialsByHost({
     if (document.kind !== "Workload") continue;
     const { hosts: names, process, serviceAccount } = readWorkload(document);
     const { labels = {}, namespace, name } = document.metadata;
-    const isEdge = process?.agent === true;
-    const needed = [...(isEdge ? gateways : []), ...rules].flatMap(({ isFor, credentials }) =>
-      isFor({ labels, namespace, name, isEdge }) ? credentials : [],
+    const isGateway = process?.agent === true;
+    const needed = [...(isGateway ? gateways : []), ...rules].flatMap(({ isFor, credentials }) =>
+      isFor({ labels, namespace, name, isGateway }) ? credentials : [],
     );
     if (needed.length === 0) continue;
     for (const host of names)
@@ -75,11 +75,11 @@ function joined(needs: readonly Need[]): Map<string, CredentialPart> {
   return new Map([...needs, ...whole]);
 }
 
-const shown = (names: readonly string[]): Need[] => names.map((name) => [name, "all"]);
-const believed = (names: readonly string[]): Need[] =>
+const asCertificates = (names: readonly string[]): Need[] => names.map((name) => [name, "all"]);
+const asTrustedCas = (names: readonly string[]): Need[] =>
   names.flatMap((name) => [
     [name, "authorities"],
-    [authoritiesBeside(name), "authorities"],
+    [caCredentialOf(name), "authorities"],
   ]);
 
 interface Calling {
@@ -87,7 +87,7 @@ interface Calling {
   readonly isFor: (caller: {
     readonly labels: Labels;
     readonly namespace: string;
-    readonly isEdge: boolean;
+    readonly isGateway: boolean;
   }) => boolean;
 }
 
@@ -105,14 +105,14 @@ function callingCredentials(document: ResourceDocument): readonly Calling[] {
     .flatMap((policy) => [policy?.tls, ...(policy?.portLevelSettings ?? []).map(({ tls }) => tls)])
     .flatMap((tls) => {
       const own = tls?.credentialName === undefined ? [] : [tls.credentialName];
-      return [...believed(own), ...(tls?.mode === "MUTUAL" ? shown(own) : [])];
+      return [...asTrustedCas(own), ...(tls?.mode === "MUTUAL" ? asCertificates(own) : [])];
     });
   if (credentials.length === 0) return [];
   const { namespace: own } = document.metadata;
-  const isFor: Calling["isFor"] = ({ labels, namespace, isEdge }) =>
+  const isFor: Calling["isFor"] = ({ labels, namespace, isGateway }) =>
     workloadSelector === undefined
-      ? isEdge && isExportedTo(namespace, own, exportTo)
-      : namespace === own && labelsHold(workloadSelector.matchLabels ?? {}, labels);
+      ? isGateway && isExportedTo(namespace, own, exportTo)
+      : namespace === own && labelsMatch(workloadSelector.matchLabels ?? {}, labels);
   return [{ credentials, isFor }];
 }
 
@@ -132,7 +132,7 @@ export function gatewayIdentities(
 
 /** Hosts that clients ask for at Gateways that name the credential. */
 export function gatewayHostsOf(credential: string, resources: MeshState["resources"]): string[] {
-  const hosts = edgeGateways(resources)
+  const hosts = normalizedGateways(resources)
     .flatMap(({ servers }) => servers)
     .flatMap(({ tls = {}, hosts: named }) =>
       [tls.credentialName, ...(tls.credentialNames ?? [])].includes(credential) ? named : [],
@@ -141,13 +141,13 @@ export function gatewayHostsOf(credential: string, resources: MeshState["resourc
 }
 
 function credentialsOf({ tls = {} }: GatewayServerSpec): Need[] {
-  const { credentialName: name, credentialNames = [], caCertCredentialName: above } = tls;
+  const { credentialName: name, credentialNames = [], caCertCredentialName: caName } = tls;
   const { caCertCredentialNames = [] } = tls;
   const isMutual = tls.mode === "MUTUAL" || tls.mode === "OPTIONAL_MUTUAL";
   const own = name === undefined ? [] : [name];
   return [
-    ...shown([...credentialNames, ...own]),
-    ...believed([...caCertCredentialNames, ...(above === undefined ? [] : [above])]),
-    ...(isMutual ? believed(own) : []),
+    ...asCertificates([...credentialNames, ...own]),
+    ...asTrustedCas([...caCertCredentialNames, ...(caName === undefined ? [] : [caName])]),
+    ...(isMutual ? asTrustedCas(own) : []),
   ];
 }

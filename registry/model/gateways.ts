@@ -12,7 +12,7 @@ import {
 } from "../../agent/policy/compile/routes/listeners.ts";
 import { gatewayClient } from "../../agent/policy/compile/services/backend-tls.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { MeshState } from "../store/store.ts";
 
 const KINDS = [
@@ -25,7 +25,7 @@ const KINDS = [
   "Workload",
 ];
 
-export interface EdgeGateway {
+export interface NormalizedGateway {
   readonly namespace: string;
   readonly servers: readonly GatewayServerSpec[];
   /** Names of credentials for TLS with backends. */
@@ -38,7 +38,7 @@ export interface EdgeGateway {
   readonly isFor: (workload: Parameters<typeof serves>[0]) => boolean;
 }
 
-export function edgeGateways(resources: MeshState["resources"]): EdgeGateway[] {
+export function normalizedGateways(resources: MeshState["resources"]): NormalizedGateway[] {
   const documents = resources.map(({ document }) => document);
   // The operator was warned when he applied them.
   const problems = new ProblemList();
@@ -55,7 +55,7 @@ export function edgeGateways(resources: MeshState["resources"]): EdgeGateway[] {
       namespace,
       servers,
       forBackends: { certificates: [], authorities: [] },
-      isFor: ({ labels }: { readonly labels: Labels }) => labelsHold(selector, labels),
+      isFor: ({ labels }: { readonly labels: Labels }) => labelsMatch(selector, labels),
     })),
     ...servedGateways(sources, problems).map((gateway) => ({
       namespace: gateway.namespace,

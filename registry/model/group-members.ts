@@ -21,13 +21,15 @@ export function withGroupMembers(state: MeshState): MeshState {
   const workloads = documents.filter(({ kind }) => kind === "Workload");
   const names = new Set(workloads.map(nameOf));
   // All programs of a host can be one workload alone.
-  const taken = new Set(
+  const claimedHosts = new Set(
     workloads.map(readWorkload).flatMap(({ hosts, process }) => (process.others ? hosts : [])),
   );
   const members = groups.flatMap(({ document, revision }) => {
     if (names.has(nameOf(document))) return [];
-    const hosts = membersOf(document, workloads, state.hosts).filter((name) => !taken.has(name));
-    for (const name of hosts) taken.add(name);
+    const hosts = membersOf(document, workloads, state.hosts).filter(
+      (name) => !claimedHosts.has(name),
+    );
+    for (const name of hosts) claimedHosts.add(name);
     if (hosts.length === 0) return [];
     return { document: workloadOf(document, hosts), revision };
   });

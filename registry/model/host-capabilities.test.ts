@@ -40,7 +40,7 @@ beforeEach(async () => {
 /** Resolves when the host's session before it is known to be gone. */
 async function connect(host: string, runs: readonly string[]): Promise<void> {
   const answers = () => Promise.resolve(false);
-  const socket = { send: () => Promise.resolve(), close: () => undefined, answers };
+  const socket = { send: () => Promise.resolve(), close: () => undefined, isAlive: answers };
   const session = hub.connect({ host, remoteAddress: undefined }, socket);
   const none = { epoch: 0, version: 0, units: [] };
   session?.receive(JSON.stringify({ type: "hello", agentVersion: "1", host, runs, ...none }));
@@ -99,7 +99,7 @@ test("apply stops and names the hosts and fields that cannot be enforced; forced
     document: "AuthorizationPolicy istio-system/isolate",
     unknown: ["spec.rules[0].to[0].operation.methods"],
   };
-  expect([hub.latest?.closedAt("old"), hub.latest?.closedAt("new")]).toEqual([[part], []]);
+  expect([hub.latest?.failClosedAt("old"), hub.latest?.failClosedAt("new")]).toEqual([[part], []]);
   // Stored as it is, it is no change, and asks for nothing again.
   expect(await apply(policy(GET))).toMatchObject({ ok: true, value: { version: 1 } });
 });
@@ -150,13 +150,13 @@ test("an agent that names no fields enforces those of 0.1.0; what a newer server
 });
 
 test("a host that says something new in each session has the policies looked at a few times only", async () => {
-  const words = (i: number): string[] => [...NOW, `Kind.field${i}`];
-  const heard = new Set<unknown>();
+  const capabilitiesOf = (i: number): string[] => [...NOW, `Kind.field${i}`];
+  const distinct = new Set<unknown>();
   for (let i = 0; i < 30; i++) {
-    await connect("restless", words(i));
-    heard.add(hub.forms.vocabularyOf("restless"));
+    await connect("restless", capabilitiesOf(i));
+    distinct.add(hub.capabilities.capabilitiesOf("restless"));
   }
-  expect(heard.size).toBe(8);
-  await connect("other", words(99));
-  expect(heard).not.toContain(hub.forms.vocabularyOf("other"));
+  expect(distinct.size).toBe(8);
+  await connect("other", capabilitiesOf(99));
+  expect(distinct).not.toContain(hub.capabilities.capabilitiesOf("other"));
 });

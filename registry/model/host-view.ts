@@ -3,7 +3,7 @@
 // Hosts share segments, so a segment is compared, hashed and compressed once. A host then costs only a step for each of its segments.
 import { createHash, type Hash } from "node:crypto";
 import type { Piece } from "../../agent/api/session/deltas.ts";
-import type { Unit } from "../../agent/api/session/session.ts";
+import type { ConfigUnit } from "../../agent/api/session/session.ts";
 import { chunkName, endsChunk, splitChunks, unitsInChunk } from "../../agent/pki/version-digest.ts";
 import { hashesOf, packsOf } from "./unit-packs.ts";
 
@@ -17,11 +17,11 @@ export interface Edit {
 
 /** Consecutive units. All that is derived from them is computed at its first use. */
 export class Run {
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
   #packs: readonly string[] | undefined;
   #name: string | undefined;
 
-  constructor(units: readonly Unit[]) {
+  constructor(units: readonly ConfigUnit[]) {
     this.units = units;
   }
 
@@ -39,12 +39,12 @@ export class Run {
 export class Segment {
   /** The same for the segment that takes this one's place in the next version. */
   readonly key: string;
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
   #edits: WeakMap<Segment, Edit> | undefined;
   #chunks: readonly Run[] | undefined;
   #quoted: string | undefined;
 
-  constructor(key: string, units: readonly Unit[]) {
+  constructor(key: string, units: readonly ConfigUnit[]) {
     this.key = key;
     this.units = units;
   }
@@ -106,7 +106,7 @@ export class HostView {
   }
 
   /** In the manifest's order. Costs the whole list. */
-  get units(): Unit[] {
+  get units(): ConfigUnit[] {
     return this.#segments.flatMap(({ units }) => units);
   }
 
@@ -187,16 +187,16 @@ export class HostView {
   }
 }
 
-function editOf(base: readonly Unit[], units: readonly Unit[]): Edit {
+function editOf(base: readonly ConfigUnit[], units: readonly ConfigUnit[]): Edit {
   const pieces: Piece[] = [];
-  const added: Unit[] = [];
-  let places: ReadonlyMap<string, number> | undefined;
+  const added: ConfigUnit[] = [];
+  let indexByHash: ReadonlyMap<string, number> | undefined;
   let next = 0;
   for (let at = 0; at < units.length; ) {
-    const unit = units[at] as Unit;
+    const unit = units[at] as ConfigUnit;
     if (base[next]?.hash !== unit.hash) {
-      places ??= new Map(base.map(({ hash }, place) => [hash, place]));
-      next = places.get(unit.hash) ?? next;
+      indexByHash ??= new Map(base.map(({ hash }, index) => [hash, index]));
+      next = indexByHash.get(unit.hash) ?? next;
     }
     let count = 0;
     while (at + count < units.length && base[next + count]?.hash === units[at + count]?.hash)

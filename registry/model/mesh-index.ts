@@ -19,7 +19,7 @@ export interface WorkloadFacts {
   readonly services: readonly string[];
 }
 
-export class MeshFacts {
+export class MeshIndex {
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
   readonly #endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
@@ -75,7 +75,7 @@ export class MeshFacts {
 }
 
 /** Before the first version: nobody is anybody. */
-export const NO_FACTS = new MeshFacts(
+export const EMPTY_MESH_INDEX = new MeshIndex(
   { resources: [], hosts: [] },
   { services: [], endpoints: new Map() },
   "",

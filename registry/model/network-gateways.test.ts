@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import type { HostRecord } from "../store/store.ts";
@@ -82,13 +82,13 @@ function meshOf(text: string) {
       mesh: { ...common, outboundPolicy: "allow_any", networkGateways: gateways },
       resources: read.resources,
       ...catalog.value,
-      ...{ slots: new SlotBook(16, 5_000).draft(), ports: new PortBook().draft() },
+      ...{ slots: new SlotAllocator(16, 5_000).draft(), ports: new PortAllocator().draft() },
     });
   return { gateways, at, networks: new HostNetworks(state, gateways), problems: read.problems };
 }
 
 /** [where it is, the server name, by which gateway] of each endpoint of the service's port 80. */
-const waysIn = ({ clusters, endpoints }: Snapshot) =>
+const routesIn = ({ clusters, endpoints }: Snapshot) =>
   (clusters.find(({ name }) => name === "outbound|80||web.default.mesh")?.endpoints ?? []).map(
     (index) => {
       const { id, mesh } = endpoints[index] ?? {};
@@ -99,7 +99,7 @@ const DIRECT = [
   ["10.0.0.1:80", "80.web.on-a.default.ironmesh", undefined],
   ["10.0.0.3:80", "80.web.on-free.default.ironmesh", undefined],
 ];
-const FAR = ["there/10.0.0.1:80", "80.web.on-b.default.b.ironmesh", "203.0.113.9"];
+const CROSS_NETWORK = ["there/10.0.0.1:80", "80.web.on-b.default.b.ironmesh", "203.0.113.9"];
 
 test("hosts of another network are called by its gateways, those of one's own and of none directly", () => {
   const { at, gateways } = meshOf(resources());
@@ -109,15 +109,15 @@ test("hosts of another network are called by its gateways, those of one's own an
       services: ["*.local"],
     },
   ]);
-  expect(waysIn(at("a").snapshot).sort()).toEqual([...DIRECT, FAR].sort());
+  expect(routesIn(at("a").snapshot).sort()).toEqual([...DIRECT, CROSS_NETWORK].sort());
   // A network without a gateway is reached directly, as in Istio; and so is every host from one of no network.
   for (const host of ["gate", "free"])
-    expect(waysIn(at(host).snapshot).every(([, , gateway]) => gateway === undefined)).toBe(true);
+    expect(routesIn(at(host).snapshot).every(([, , gateway]) => gateway === undefined)).toBe(true);
 });
 
 test("each part of a gateway's declaration counts", () => {
-  const ways = (changes: Changes) => waysIn(meshOf(resources(changes)).at("a").snapshot);
-  const [, , address] = ways({ publicAddress: "" }).find(([id]) => id === FAR[0]) ?? [];
+  const ways = (changes: Changes) => routesIn(meshOf(resources(changes)).at("a").snapshot);
+  const [, , address] = ways({ publicAddress: "" }).find(([id]) => id === CROSS_NETWORK[0]) ?? [];
   expect(address).toBe("10.0.0.9");
   for (const without of [
     { mode: "PASSTHROUGH" },
@@ -133,7 +133,10 @@ test("each part of a gateway's declaration counts", () => {
     ["other/*", false],
     ['"*.example.com"', false],
   ] as const)
-    expect([hosts, ways({ hosts }).some(([id]) => id === FAR[0])]).toEqual([hosts, isExposed]);
+    expect([hosts, ways({ hosts }).some(([id]) => id === CROSS_NETWORK[0])]).toEqual([
+      hosts,
+      isExposed,
+    ]);
 });
 
 test("what a gateway cannot pass on is left out, and told", () => {
@@ -143,16 +146,16 @@ kind: PeerAuthentication
 metadata: { name: plain }
 spec: { mtls: { mode: DISABLE } }
 `;
-  const told = (text: string) =>
+  const warningsOf = (text: string) =>
     meshOf(text)
       .at("a")
       .problems.filter(({ reason }) => reason.includes("in another network"))
       .map(({ reason }) => reason.slice(reason.lastIndexOf(": ") + 2));
-  expect(told(resources())).toEqual(["gateways between networks carry no datagrams"]);
-  expect(told(resources({ more }))).toContain(
+  expect(warningsOf(resources())).toEqual(["gateways between networks carry no datagrams"]);
+  expect(warningsOf(resources({ more }))).toContain(
     "gateways between networks carry mTLS between agents alone",
   );
-  expect(told(resources({ hosts: "other/*" }))).toContain(
+  expect(warningsOf(resources({ hosts: "other/*" }))).toContain(
     "no gateway there has the service among its `hosts`",
   );
 });

@@ -2,9 +2,9 @@
 import { networksOfHosts } from "../../agent/api/networks.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { NetworkGateway } from "../../agent/api/session/session.ts";
-import { areApart, exposedBy } from "../../agent/policy/networks.ts";
+import { exposedBy, needsGateway } from "../../agent/policy/networks.ts";
 import type { MeshState } from "../store/store.ts";
-import { edgeGateways } from "./gateways.ts";
+import { normalizedGateways } from "./gateways.ts";
 
 /** A host that may not hold the Workload's account serves nothing. */
 export function networkGateways({
@@ -14,7 +14,7 @@ export function networkGateways({
   const documents = resources.map(({ document }) => document);
   const networks = networksOfHosts(documents);
   if (networks.size === 0) return [];
-  const passing = edgeGateways(resources).flatMap(({ servers, namespace, isFor }) =>
+  const passing = normalizedGateways(resources).flatMap(({ servers, namespace, isFor }) =>
     servers
       .filter(({ tls }) => tls?.mode === "AUTO_PASSTHROUGH")
       .map(({ port, ...server }) => ({
@@ -70,13 +70,13 @@ export class HostNetworks {
   /** By name. */
   areNeighbours(one: string, other: string): boolean {
     const [here, there] = [this.#networks.get(one), this.#networks.get(other)];
-    return !areApart(here, there, this.#gateways) && !areApart(there, here, this.#gateways);
+    return !needsGateway(here, there, this.#gateways) && !needsGateway(there, here, this.#gateways);
   }
 
   /** None: one reaches the other directly. */
   gatewaysBetween(from: string, to: string): readonly NetworkGateway[] {
     const there = this.#networks.get(to);
-    if (!areApart(this.#networks.get(from), there, this.#gateways)) return [];
+    if (!needsGateway(this.#networks.get(from), there, this.#gateways)) return [];
     return this.#gateways.filter(({ network }) => network === there);
   }
 

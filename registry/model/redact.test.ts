@@ -17,19 +17,19 @@ outputPayloadToHeader privateKey
 `;
 
 /** The names of the fields that are not hidden, and not inside a hidden one. */
-function* shownNames(schema: unknown): Iterable<string> {
+function* visibleNames(schema: unknown): Iterable<string> {
   if (typeof schema !== "object" || schema === null) return;
   for (const [keyword, inner] of Object.entries(schema)) {
-    if (keyword !== "properties" || !isMapping(inner)) yield* shownNames(inner);
+    if (keyword !== "properties" || !isMapping(inner)) yield* visibleNames(inner);
     else
       for (const [name, field] of Object.entries(inner))
-        if (!isSecret(name, {})) yield* [name, ...shownNames(field)];
+        if (!isSecret(name, {})) yield* [name, ...visibleNames(field)];
   }
 }
 
 test("each field with a name like a secret's is hidden, or was judged public", () => {
   const names = Object.values(SPEC_SCHEMAS).flatMap((schema) => [
-    ...shownNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
+    ...visibleNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
   ]);
   const suspects = [...new Set(names)].filter((name) => SECRET_LIKE.test(name));
   expect(suspects.sort()).toEqual(PUBLIC.trim().split(/\s+/));
@@ -39,12 +39,12 @@ test.each([
   ["https://idp?user=a@b.example&key=s3cret", "https://idp?(hidden)"],
   ["https://ann:p@s3cret@idp/keys", "https://(hidden)@idp/keys"],
   ["https://ann:s3cret@idp/a@b?key=s3cret", "https://(hidden)@idp/a@b?(hidden)"],
-])("an @ in %s uncovers no secret", (url, shown) => {
-  expect(withoutUrlSecrets(url)).toBe(shown);
+])("an @ in %s uncovers no secret", (url, redacted) => {
+  expect(withoutUrlSecrets(url)).toBe(redacted);
 });
 
 /** The audit's text for a new field, a changed field and a new mapping, and the page's text. */
-function shownTexts(spec: Record<string, string>, field: string): string[] {
+function redactedTexts(spec: Record<string, string>, field: string): string[] {
   const [metadata, kind] = [{ name: "a", namespace: "default" }, "VirtualService"] as const;
   const of = (inner: unknown) => ({ apiVersion: "v1", kind, metadata, spec: { inner } });
   const after = of(spec);
@@ -61,9 +61,9 @@ test.each([
   ["regex", "/in\\?s3cret"],
   ["regex", "/in?key=s3cret"],
 ])("the audit and the page hide the secret of %s: %s", (field, text) => {
-  for (const shown of shownTexts({ [field]: text }, field)) {
-    expect(shown).toContain("(hidden)");
-    expect(shown).not.toContain("s3cret");
+  for (const redacted of redactedTexts({ [field]: text }, field)) {
+    expect(redacted).toContain("(hidden)");
+    expect(redacted).not.toContain("s3cret");
   }
 });
 
@@ -73,6 +73,6 @@ test.each([
   ["value", { type: "RegularExpression" }],
 ])("the operator ? of a regular expression in %s stays visible", (field, others) => {
   const regex = "(?i)/colou?r/?.*";
-  for (const shown of shownTexts({ ...others, [field]: regex }, field))
-    expect(shown).toContain(regex);
+  for (const redacted of redactedTexts({ ...others, [field]: regex }, field))
+    expect(redacted).toContain(regex);
 });

@@ -50,9 +50,9 @@ export function withoutSecrets(
   isOfRegex = false,
 ): unknown {
   if (typeof value === "string") {
-    const shown = isHidden ? HIDDEN : withoutUrlSecrets(value, isOfRegex);
-    const isChanged = shown !== value && typeof earlier === "string" && earlier !== value;
-    return isChanged ? `${shown} (changed)` : shown;
+    const redacted = isHidden ? HIDDEN : withoutUrlSecrets(value, isOfRegex);
+    const isChanged = redacted !== value && typeof earlier === "string" && earlier !== value;
+    return isChanged ? `${redacted} (changed)` : redacted;
   }
   if (Array.isArray(value))
     return value.map((one, i) =>
@@ -69,12 +69,12 @@ export function withoutSecrets(
 }
 
 /** The texts of a JSON value that withoutSecrets() hides, in whole or in part. */
-export function secretsOf(value: unknown, shown = withoutSecrets(value)): string[] {
-  if (typeof value === "string") return value === shown ? [] : [value];
-  if (Array.isArray(value) && Array.isArray(shown))
-    return value.flatMap((one, i) => secretsOf(one, shown[i]));
-  if (!isMapping(value) || !isMapping(shown)) return [];
-  return Object.entries(value).flatMap(([name, inner]) => secretsOf(inner, shown[name]));
+export function secretsOf(value: unknown, redacted = withoutSecrets(value)): string[] {
+  if (typeof value === "string") return value === redacted ? [] : [value];
+  if (Array.isArray(value) && Array.isArray(redacted))
+    return value.flatMap((one, i) => secretsOf(one, redacted[i]));
+  if (!isMapping(value) || !isMapping(redacted)) return [];
+  return Object.entries(value).flatMap(([name, inner]) => secretsOf(inner, redacted[name]));
 }
 
 /** Hides the values with which a step of an explanation compares a header. */

@@ -21,20 +21,21 @@ import { labelsText } from "../../agent/api/summary.ts";
 import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
 import { type Sources, sortSources } from "../../agent/policy/compile/inputs/sources.ts";
 import { serves } from "../../agent/policy/compile/routes/listeners.ts";
-import { reachOf } from "../../agent/policy/compile/workloads/policy-targets.ts";
-import { governedOf } from "../../agent/policy/compile/workloads/workloads.ts";
-import { HostBook, wildcardHolds } from "../../agent/policy/match/hosts.ts";
-import { type Labels, labelsHold } from "../../agent/policy/match/labels.ts";
-import type { MeshFacts } from "./mesh-index.ts";
+import { policyScopeOf } from "../../agent/policy/compile/workloads/policy-targets.ts";
+import { policyTargetOf } from "../../agent/policy/compile/workloads/workloads.ts";
+import { HostResolver, wildcardMatches } from "../../agent/policy/match/hosts.ts";
+import { type Labels, labelsMatch } from "../../agent/policy/match/labels.ts";
+import type { MeshIndex } from "./mesh-index.ts";
 
-type Workload = ReturnType<typeof governedOf>;
-type Policy = Parameters<typeof reachOf>[0]["spec"];
+type Workload = ReturnType<typeof policyTargetOf>;
+type Policy = Parameters<typeof policyScopeOf>[0]["spec"];
 type Found = Pick<Reach, "scope"> & Partial<Reach>;
 
 const WHOLE_MESH = "the whole mesh";
 const pairsOf = (labels: Labels): string[] => Object.entries(labels).map((pair) => pair.join("="));
-const placeOf = ({ namespace, name }: Omit<ResourceName, "kind">): string => `${namespace}/${name}`;
-const nameKey = (one: ResourceName): string => `${one.kind} ${placeOf(one)}`;
+const qualifiedNameOf = ({ namespace, name }: Omit<ResourceName, "kind">): string =>
+  `${namespace}/${name}`;
+const nameKey = (one: ResourceName): string => `${one.kind} ${qualifiedNameOf(one)}`;
 
 export const resourceNameOf = (document: ResourceDocument): ResourceName => ({
   kind: kindOf(document),
@@ -44,8 +45,8 @@ export const resourceNameOf = (document: ResourceDocument): ResourceName => ({
 
 /** An index of one version of the mesh. */
 export class ResourceReach {
-  readonly #facts: MeshFacts;
-  readonly #hosts: HostBook;
+  readonly #facts: MeshIndex;
+  readonly #hosts: HostResolver;
   readonly #sources: Sources;
   readonly #workloads: readonly Workload[];
   /** By `NAME=VALUE` of each label, and by the name of each target that they back. */
@@ -53,12 +54,12 @@ export class ResourceReach {
   readonly #gateways: readonly Workload[];
   readonly #documents: ReadonlyMap<string, ResourceDocument>;
 
-  constructor(facts: MeshFacts) {
+  constructor(facts: MeshIndex) {
     this.#facts = facts;
-    this.#hosts = new HostBook([...facts.services.values()]);
+    this.#hosts = new HostResolver([...facts.services.values()]);
     this.#sources = sortSources(facts.resources, new ProblemList());
     this.#workloads = this.#sources.Workload.map((one) =>
-      governedOf(one, this.#sources, this.#hosts),
+      policyTargetOf(one, this.#sources, this.#hosts),
     );
     this.#gateways = this.#workloads.filter(({ spec }) => spec.process.agent === true);
     this.#documents = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
@@ -149,12 +150,12 @@ export class ResourceReach {
     const candidates =
       targetRefs?.flatMap(({ name }) => [...indexed(name), ...this.#gateways]) ??
       (label === undefined ? this.#workloads : indexed(label));
-    const workloads = candidates.filter((one) => reachOf({ namespace, spec }, one, root));
+    const workloads = candidates.filter((one) => policyScopeOf({ namespace, spec }, one, root));
     const where = namespace === root ? WHOLE_MESH : `namespace ${namespace}`;
     const scope =
       targetRefs?.map(({ kind, name }) => `${kind} ${name}`).join(", ") ??
       (label === undefined ? where : `${labelsText(matchLabels)} in ${where}`);
-    return { scope, workloads: workloads.map(placeOf) };
+    return { scope, workloads: workloads.map(qualifiedNameOf) };
   }
 
   #called(written: readonly string[], namespace: string): Found {
@@ -162,7 +163,7 @@ export class ResourceReach {
     const hosts = written.map((host) => this.#hosts.resolve(host, namespace));
     const services = hosts.flatMap((host) => [
       ...(all.has(host) ? [host] : []),
-      ...(host.startsWith("*") ? all.keys().filter((one) => wildcardHolds(host, one)) : []),
+      ...(host.startsWith("*") ? all.keys().filter((one) => wildcardMatches(host, one)) : []),
     ]);
     return { scope: `calls to ${hosts.join(", ")}`, services };
   }
@@ -228,8 +229,8 @@ export class ResourceReach {
     const whole = this.#sources.KubernetesGateway.find(({ title }) => title === titleOf(document));
     const isServer = (one: Workload): boolean =>
       isIstios
-        ? labelsHold(readGateway(document).selector ?? {}, one.labels)
+        ? labelsMatch(readGateway(document).selector ?? {}, one.labels)
         : whole !== undefined && serves(one, whole);
-    return this.#gateways.filter(isServer).map(placeOf);
+    return this.#gateways.filter(isServer).map(qualifiedNameOf);
   }
 }

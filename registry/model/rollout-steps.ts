@@ -7,22 +7,22 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { parseDuration } from "../../agent/api/schema/duration.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import {
+  evaluateCanary,
   FAILED,
   type Group,
-  judge,
-  latencyOfShare,
+  latencyQuantile,
   REFUSED,
   requestsOf,
   type Verdict,
 } from "../../agent/policy/canary-analysis.ts";
-import type { Seen } from "./rollout-sums.ts";
+import type { RolloutCounts } from "./rollout-sums.ts";
 
 const STEPS: readonly number[] = [1, 5, 25, 50];
 const STEP_MS = 60_000;
 const STEP_REQUESTS = 100;
 
 /** Undefined: it stays as it is. */
-export type Steer = (spec: RolloutSpec, status: RolloutStatus) => RolloutStatus | undefined;
+export type RolloutUpdate = (spec: RolloutSpec, status: RolloutStatus) => RolloutStatus | undefined;
 
 /** When it is. */
 export interface Moment {
@@ -74,7 +74,7 @@ function atStep(
   return { phase: "done", step, weight: 100, sinceMs, reason };
 }
 
-const returned = (before: RolloutStatus, nowMs: number, reason: string): RolloutStatus => ({
+const rolledBack = (before: RolloutStatus, nowMs: number, reason: string): RolloutStatus => ({
   phase: "returned",
   step: before.step,
   weight: 0,
@@ -86,14 +86,14 @@ const returned = (before: RolloutStatus, nowMs: number, reason: string): Rollout
 export function advance(
   spec: RolloutSpec,
   status: RolloutStatus,
-  seen: Seen,
+  seen: RolloutCounts,
   { nowMs, lastedMs, isComplete }: Moment,
 ): RolloutStatus | undefined {
   if (status.phase !== "running" && status.phase !== "paused") return undefined;
   const verdict = verdictOn(spec, seen);
-  const reason = objectionOf(verdict, seen);
+  const reason = rollbackReason(verdict, seen);
   if (reason !== undefined)
-    return returned(status, nowMs, `${reason} at ${status.weight} %: ${figuresOf(seen)}`);
+    return rolledBack(status, nowMs, `${reason} at ${status.weight} %: ${figuresOf(seen)}`);
   const duration = parseDuration(spec.stepDuration ?? "");
   const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
   if (status.phase === "paused" || !isOver || !isComplete || verdict.is === "pause")
@@ -101,23 +101,23 @@ export function advance(
   return atStep(spec, status.step + 1, nowMs, status);
 }
 
-const OBJECTIONS = {
+const ROLLBACK_REASONS = {
   failures: "it failed more than the old version",
   refusals: "it refused more than the old version (4xx)",
   latency: "it was slower than the old version",
 };
 
-function objectionOf(verdict: Verdict, { stoppedAt }: Seen): string | undefined {
-  if (verdict.is === "return") return OBJECTIONS[verdict.because];
+function rollbackReason(verdict: Verdict, { stoppedAt }: RolloutCounts): string | undefined {
+  if (verdict.is === "return") return ROLLBACK_REASONS[verdict.because];
   return stoppedAt && `the agent of ${stoppedAt} saw it do worse than the old version`;
 }
 
-const figuresOf = ({ before, now }: Seen): string =>
+const figuresOf = ({ before, now }: RolloutCounts): string =>
   `${groupText(now)}; the old version: ${groupText(before)}`;
 
 function groupText(group: Group): string {
   const refused = group[REFUSED] === 0 ? "" : `, ${group[REFUSED]} refused`;
-  const p95Ms = latencyOfShare(group, 0.95);
+  const p95Ms = latencyQuantile(group, 0.95);
   const latency = p95Ms === undefined ? "" : `, p95 ${p95Ms} ms`;
   return `${group[FAILED]} of ${requestsOf(group)} failed${refused}${latency}`;
 }
@@ -126,7 +126,7 @@ function groupText(group: Group): string {
 export function waitsFor(
   spec: RolloutSpec,
   { phase }: RolloutStatus,
-  seen: Seen,
+  seen: RolloutCounts,
 ): string | undefined {
   if (phase !== "running") return undefined;
   const verdict = verdictOn(spec, seen);
@@ -134,19 +134,19 @@ export function waitsFor(
   if (verdict.is === "pause" && verdict.because === "doubt") return "a clearer difference";
   if (seen.agents === 0) return "requests: no agent tells of any";
   const { stepRequests = STEP_REQUESTS } = spec;
-  const answered = requestsOf(seen.now);
-  if (answered >= stepRequests) return "requests to the old version, to compare with";
-  return `more requests: the new version answered ${answered} of ${stepRequests}`;
+  const requestCount = requestsOf(seen.now);
+  if (requestCount >= stepRequests) return "requests to the old version, to compare with";
+  return `more requests: the new version answered ${requestCount} of ${stepRequests}`;
 }
 
 /** Recent counts weigh as much as the totals since the step began. */
-function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: Seen): Verdict {
-  const recent = judge(seen.recent.before, seen.recent.now, 0);
-  return recent.is === "return" ? recent : judge(seen.before, seen.now, stepRequests);
+function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: RolloutCounts): Verdict {
+  const recent = evaluateCanary(seen.recent.before, seen.recent.now, 0);
+  return recent.is === "return" ? recent : evaluateCanary(seen.before, seen.now, stepRequests);
 }
 
 /** Applies an operator's command. The error says why it cannot hold. */
-export function steered(
+export function applyRolloutAction(
   action: RolloutAction,
   {
     spec,
@@ -169,6 +169,6 @@ export function steered(
       return ok(atStep(spec, phase === "returned" ? 0 : status.step + 1, nowMs, status));
     case "abort":
       if (phase === "returned") return err("the old version has all requests already");
-      return ok(returned(status, nowMs, `aborted by ${who} at ${status.weight} %`));
+      return ok(rolledBack(status, nowMs, `aborted by ${who} at ${status.weight} %`));
   }
 }

@@ -13,7 +13,7 @@ export interface Pair {
   readonly now: Group;
 }
 
-export interface Seen extends Pair {
+export interface RolloutCounts extends Pair {
   readonly recent: Pair;
   /** Agents that tell of it. */
   readonly agents: number;
@@ -35,18 +35,18 @@ export interface ServerNote {
   readonly rollouts: readonly SharedSum[];
 }
 
-interface Told {
+interface Report {
   readonly atMs: number;
   readonly rollouts: readonly SharedSum[];
 }
 
 export class RolloutSums {
-  readonly #hosts = new Map<string, Told>();
-  #servers: ReadonlyMap<string, Told> = new Map();
+  readonly #hosts = new Map<string, Report>();
+  #servers: ReadonlyMap<string, Report> = new Map();
   readonly #recent = new Map<string, Pair & { readonly sinceMs: number }>();
 
   /** True: its agent has stopped a version since it told last. */
-  hear(host: string, rollouts: readonly RolloutFigures[], nowMs: number): boolean {
+  recordHost(host: string, rollouts: readonly RolloutFigures[], nowMs: number): boolean {
     const before = this.#hosts.get(host);
     const sums = rollouts.map(({ isStopped, ...rest }) => ({
       ...rest,
@@ -55,13 +55,13 @@ export class RolloutSums {
     }));
     this.#grow(before, sums);
     this.#hosts.set(host, { atMs: nowMs, rollouts: sums });
-    const stops = ({ rollouts: told }: Told): number =>
-      told.filter(({ stoppedAt }) => stoppedAt !== undefined).length;
+    const stops = ({ rollouts: report }: Report): number =>
+      report.filter(({ stoppedAt }) => stoppedAt !== undefined).length;
     return stops({ atMs: nowMs, rollouts: sums }) > (before === undefined ? 0 : stops(before));
   }
 
   /** All that other servers tell now. */
-  hearServers(notes: readonly ServerNote[], nowMs: number): void {
+  recordServers(notes: readonly ServerNote[], nowMs: number): void {
     for (const { server, rollouts } of notes) this.#grow(this.#servers.get(server), rollouts);
     this.#servers = new Map(notes.map(({ server, ...rest }) => [server, { ...rest, atMs: nowMs }]));
   }
@@ -75,9 +75,9 @@ export class RolloutSums {
   own(connected: readonly string[], nowMs: number): readonly SharedSum[] {
     const sums = new Map<string, SharedSum>();
     for (const host of connected) {
-      const told = this.#hosts.get(host);
-      if (told === undefined || nowMs - told.atMs > FRESH_MS) continue;
-      for (const one of told.rollouts) {
+      const report = this.#hosts.get(host);
+      if (report === undefined || nowMs - report.atMs > FRESH_MS) continue;
+      for (const one of report.rollouts) {
         const key = `${one.name} ${one.sinceMs}`;
         const known = sums.get(key);
         sums.set(key, known === undefined ? one : joined(known, one));
@@ -86,7 +86,7 @@ export class RolloutSums {
     return [...sums.values()];
   }
 
-  seen(own: readonly SharedSum[], name: string, sinceMs: number): Seen {
+  seen(own: readonly SharedSum[], name: string, sinceMs: number): RolloutCounts {
     const nothing = { ...NOTHING, name, sinceMs, agents: 0 };
     const others = [...this.#servers.values()].flatMap(({ rollouts }) => rollouts);
     const sum = [...own, ...others]
@@ -97,7 +97,7 @@ export class RolloutSums {
   }
 
   /** The increase since the last report of a sender that reports totals. */
-  #grow(before: Told | undefined, rollouts: readonly SharedSum[]): void {
+  #grow(before: Report | undefined, rollouts: readonly SharedSum[]): void {
     for (const one of rollouts) {
       const { name, sinceMs } = one;
       const last = before?.rollouts.find(

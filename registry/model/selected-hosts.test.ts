@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { closedForm } from "../../agent/policy/fail-closed/closed-form.ts";
-import { Vocabulary } from "../../agent/policy/fail-closed/document-reader.ts";
+import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
+import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { clashesIn, selectionProblems, withSelectedHosts } from "./selected-hosts.ts";
 
@@ -40,10 +40,10 @@ test("a selector adds the hosts that have all of its labels to those that are na
 
 test("an agent of 0.1.0 knows every field of a resolved Workload", () => {
   const written = workload("a", WEB);
-  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const first = new Capabilities(ENFORCED_BY_ALL);
   const [{ document } = { document: written }] = withSelectedHosts(stateOf(written)).resources;
-  expect(closedForm(document, first).unknown).toEqual([]);
-  expect(closedForm(written, first).unknown).toEqual(["spec.hostSelector"]);
+  expect(failClosedForm(document, first).unknown).toEqual([]);
+  expect(failClosedForm(written, first).unknown).toEqual(["spec.hostSelector"]);
 });
 
 test("of Workloads with the same processes a host runs the one that names it, else the older one", () => {

@@ -3,7 +3,7 @@ import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.t
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { addTo } from "../../agent/base/add-to.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 
 type State = Pick<MeshState, "resources" | "hosts">;
@@ -92,7 +92,7 @@ function labelIndex(hosts: State["hosts"]): (document: ResourceDocument) => Stat
 
 function matching(document: ResourceDocument, hosts: State["hosts"]): State["hosts"] {
   const wanted = readWorkload(document).hostSelector?.matchLabels ?? {};
-  return hosts.filter(({ labels = {} }) => labelsHold(wanted, labels));
+  return hosts.filter(({ labels = {} }) => labelsMatch(wanted, labels));
 }
 
 const processKeys = new WeakMap<ResourceDocument, string>();
@@ -118,11 +118,11 @@ export function selectionProblems(
 ): Problem[] {
   if (titles.length === 0) return [];
   const { added, clashes } = select(state);
-  const [asked, changed] = [new Set(titles), new Set(put.map(titleOf))];
+  const [applied, changed] = [new Set(titles), new Set(put.map(titleOf))];
   const problems = new Map<string, Problem>();
   for (const { host, winner, loser } of clashes) {
-    const [document, other] = asked.has(loser) ? [loser, winner] : [winner, loser];
-    if (!asked.has(document) || problems.has(`${document} ${other}`)) continue;
+    const [document, other] = applied.has(loser) ? [loser, winner] : [winner, loser];
+    if (!applied.has(document) || problems.has(`${document} ${other}`)) continue;
     problems.set(`${document} ${other}`, {
       document,
       path: "spec.process",
@@ -131,7 +131,7 @@ export function selectionProblems(
     });
   }
   const unmatched = [...added.keys()].filter(
-    (one) => asked.has(titleOf(one)) && matching(one, state.hosts).length === 0,
+    (one) => applied.has(titleOf(one)) && matching(one, state.hosts).length === 0,
   );
   return [
     ...problems.values(),

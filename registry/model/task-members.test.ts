@@ -4,18 +4,18 @@ import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { UNKNOWN } from "../../agent/api/session/edges.ts";
-import { PLACES_ANNOTATION, readTaskPlaces, TASK_LABEL } from "../../agent/base/task-mark.ts";
+import { LOCATIONS_ANNOTATION, readTaskLocations, TASK_LABEL } from "../../agent/base/task-mark.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { trialOn } from "../changes/check-compiles.ts";
+import { dryCompileHost } from "../changes/compile-hosts.ts";
 import type { MeshState } from "../store/store.ts";
 import { refusalOf } from "../traffic/edge-admission.ts";
-import { HostForms } from "./host-capabilities.ts";
-import { MeshFacts } from "./mesh-index.ts";
+import { HostCapabilities } from "./host-capabilities.ts";
+import { MeshIndex } from "./mesh-index.ts";
 import { withTaskMembers } from "./task-members.ts";
-import { UnitBook } from "./units.ts";
+import { UnitBuilder } from "./units.ts";
 
 const ours = (kind: string, name: string, spec: object): ResourceDocument => ({
   ...{ apiVersion: "ironmesh.dev/v1", kind, spec },
@@ -59,8 +59,8 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
     rootNamespace: "istio-system",
     outboundPolicy: "allow_any",
   } as const;
-  const publication = new UnitBook(new HostForms()).publish(state, view.value, mesh);
-  const { problems } = trialOn({ state, catalog: view.value, publication, mesh }, "vm1");
+  const publication = new UnitBuilder(new HostCapabilities()).publish(state, view.value, mesh);
+  const { problems } = dryCompileHost({ state, catalog: view.value, publication, mesh }, "vm1");
   expect(problems.filter(({ severity }) => severity === "error")).toEqual([]);
   return {
     sent: publication.documentsFor("vm1"),
@@ -174,38 +174,41 @@ test("the tasks of an older TaskWorkload cannot push those of another off a host
 });
 
 test("an agent accepts a version that replaces most of its tasks at once", () => {
-  const book = new PortBook();
+  const allocator = new PortAllocator();
   for (const first of [0, 50, 200, 210]) {
     const tasks = Array.from({ length: 90 }, (_, i) => task(first + i));
-    const ports = book.draft();
+    const ports = allocator.draft();
     const { snapshot } = compile({
       ...{ epoch: 1, version: 1, services: [], endpoints: new Map(), ports },
       mesh: { trustDomain: "t", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
       host: { name: "vm1", addresses: ["10.0.0.1"] },
       resources: meshOf([rule()], tasks).sent,
-      slots: new SlotBook(0, 10_000).draft(),
+      slots: new SlotAllocator(0, 10_000).draft(),
     });
     expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(90);
-    book.adopt(ports.change());
+    allocator.adopt(ports.change());
   }
 });
 
 test("agents read a task's further places, and never those of another Workload", () => {
-  const morePlaces = { cgroups: ["nomad/a.t"], containers: ["t-a"], networkNamespace: "a" };
-  const { metadata } = meshOf([rule()], [task(1, { morePlaces })]).sent[0] as ResourceDocument;
+  const moreLocations = { cgroups: ["nomad/a.t"], containers: ["t-a"], networkNamespace: "a" };
+  const { metadata } = meshOf([rule()], [task(1, { moreSelectors: moreLocations })])
+    .sent[0] as ResourceDocument;
   const marked = { ...metadata, labels: metadata.labels ?? {} };
-  expect(readTaskPlaces(marked)).toEqual(morePlaces);
-  expect(readTaskPlaces({ ...marked, name: "api-v2" })).toBeUndefined();
+  expect(readTaskLocations(marked)).toEqual(moreLocations);
+  expect(readTaskLocations({ ...marked, name: "api-v2" })).toBeUndefined();
   const hostile = {
     cgroups: ["../x", 1],
     containers: "t-a",
     networkNamespace: "../../proc/1/ns/net",
   };
   for (const text of [JSON.stringify(hostile), "null", "{"])
-    expect(readTaskPlaces({ ...marked, annotations: { [PLACES_ANNOTATION]: text } })).toEqual({
-      cgroups: [],
-      containers: [],
-    });
+    expect(readTaskLocations({ ...marked, annotations: { [LOCATIONS_ANNOTATION]: text } })).toEqual(
+      {
+        cgroups: [],
+        containers: [],
+      },
+    );
 });
 
 test("only a host that runs one of its tasks may report traffic under a TaskWorkload's name", () => {
@@ -214,10 +217,10 @@ test("only a host that runs one of its tasks may report traffic under a TaskWork
     ...{ epoch: 1, version: 1, hosts, allocations: [], discovered: [], secrets: [] },
     ...{ tasks: [task(1)], resources: [{ document: rule(), revision: 1 }] },
   });
-  const facts = new MeshFacts(state, { services: [], endpoints: new Map() }, "mesh.test");
-  const nobody = { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN };
-  const told = { ...sample("api", "api"), service: UNKNOWN, destination: nobody };
-  expect(hosts.map(({ name }) => refusalOf(told, name, facts))).toEqual([
+  const facts = new MeshIndex(state, { services: [], endpoints: new Map() }, "mesh.test");
+  const unknown = { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN };
+  const reported = { ...sample("api", "api"), service: UNKNOWN, destination: unknown };
+  expect(hosts.map(({ name }) => refusalOf(reported, name, facts))).toEqual([
     undefined,
     "not_its_workload",
   ]);

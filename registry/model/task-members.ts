@@ -17,8 +17,8 @@ import {
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { PLACES_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
-import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
+import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
 import { selectsTask } from "../catalog/task-selection.ts";
 import type { HostRecord, MeshState, StoredResource } from "../store/store.ts";
@@ -68,7 +68,7 @@ const ageOf = (rule: ResourceDocument): string =>
 interface Occupied {
   count: number;
   /** How many more tasks of each TaskWorkload fit. */
-  readonly room: Map<ResourceDocument, number>;
+  readonly capacity: Map<ResourceDocument, number>;
   /** Title of the resource, by the port that its app listens on. */
   readonly ports: Map<number, string>;
   /** Title of the resource, by cgroup or container. */
@@ -103,11 +103,11 @@ class Members {
       }),
     );
     for (const [host, ofHost] of Map.groupBy(claims, (claim) => claim.host)) {
-      const { count, room } = this.#occupiedOn(host);
+      const { count, capacity } = this.#occupiedOn(host);
       const byRule = [...Map.groupBy(ofHost, ({ rule }) => rule)];
       const demands = byRule.map(([, some]) => some.length);
       const shares = fairShares(demands, WORKLOADS_PER_HOST_MAX - count);
-      for (const [i, [rule]] of byRule.entries()) room.set(rule, shares[i] ?? 0);
+      for (const [i, [rule]] of byRule.entries()) capacity.set(rule, shares[i] ?? 0);
     }
   }
 
@@ -125,27 +125,30 @@ class Members {
   /** Returns the warnings. */
   #addWorkloads({ document: rule, revision }: StoredResource, tasks: readonly DiscoveredTask[]) {
     const reasons = tasks.length === 0 ? ["selects no task at present"] : [];
-    const keep = (document: ResourceDocument): void => {
+    const addWorkload = (document: ResourceDocument): void => {
       this.#occupy(document, titleOf(rule));
       this.workloads.push({ document, revision });
     };
     // This Workload has no hosts. It keeps the services declared while no task runs.
-    keep(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
-    const room = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
-    if (tasks.length > room) reasons.push(`selects ${tasks.length} tasks; only ${room} fit`);
-    for (const task of tasks.slice(0, room)) {
-      const workload = this.#place(rule, task, (why) => reasons.push(`task ${task.id} ${why}`));
+    addWorkload(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
+    const capacity = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
+    if (tasks.length > capacity)
+      reasons.push(`selects ${tasks.length} tasks; only ${capacity} fit`);
+    for (const task of tasks.slice(0, capacity)) {
+      const workload = this.#workloadForTask(rule, task, (why) =>
+        reasons.push(`task ${task.id} ${why}`),
+      );
       if (workload === undefined) continue;
-      keep(workload);
+      addWorkload(workload);
       if (!task.isReady) this.unready.add(nameOf(workload));
     }
     return reasons;
   }
 
-  #place(
+  #workloadForTask(
     rule: ResourceDocument,
     task: DiscoveredTask,
-    tell: (reason: string) => void,
+    warn: (reason: string) => void,
   ): ResourceDocument | undefined {
     const { serviceAccount, copyLabels = [] } = readTaskWorkload(rule);
     const hosts = this.#hostsAt.get(task.address) ?? [];
@@ -156,17 +159,21 @@ class Members {
       : this.#refuse(rule, task, hosts);
     const [host] = hosts;
     if (host === undefined || refusal !== undefined) {
-      tell(`has no identity: ${refusal}`);
+      warn(`has no identity: ${refusal}`);
       return undefined;
     }
-    const { ports, processes, room } = this.#occupiedOn(host.name);
+    const { ports, processes, capacity } = this.#occupiedOn(host.name);
     // Tasks of one executor share its cgroup. The first one's Workload gives it the identity.
     // The later one still gets a Workload: an executor that claims its container must not leave its ports without policies.
     const holders = processesOf(task).flatMap((one) => processes.get(one) ?? []);
     const rival = holders.find((title) => title !== titleOf(rule));
-    if (rival !== undefined) tell(`has no identity: its container belongs to ${rival}`);
+    if (rival !== undefined) warn(`has no identity: its container belongs to ${rival}`);
     const isShared = holders.length > 0;
-    const { container, cgroups, morePlaces }: TaskProcesses = isShared ? { cgroups: [] } : task;
+    const {
+      container,
+      cgroups,
+      moreSelectors: morePlaces,
+    }: TaskProcesses = isShared ? { cgroups: [] } : task;
     const labels = Object.entries(task.labels).filter(([key]) => copyLabels.includes(key));
     const own = {
       labels: {
@@ -174,7 +181,7 @@ class Members {
         ...rule.metadata.labels,
         [TASK_LABEL]: rule.metadata.name,
       },
-      ...(morePlaces && { annotations: { [PLACES_ANNOTATION]: JSON.stringify(morePlaces) } }),
+      ...(morePlaces && { annotations: { [LOCATIONS_ANNOTATION]: JSON.stringify(morePlaces) } }),
     };
     const workload = workloadOf(
       rule,
@@ -183,16 +190,16 @@ class Members {
         hosts: [host.name],
         serviceAccount,
         process: container === undefined ? { cgroups: [...cgroups] } : { container },
-        services: servicesOf(rule, task, tell),
+        services: servicesOf(rule, task, warn),
       },
     );
     // A shared port would let the task's callers reach the other app past that app's policies.
     const shared = this.#portsOf(workload).find((port) => ports.has(port));
     if (shared === undefined) {
-      room.set(rule, (room.get(rule) ?? 0) - 1);
+      capacity.set(rule, (capacity.get(rule) ?? 0) - 1);
       return workload;
     }
-    tell(`has no identity: port ${shared} of host ${host.name} belongs to ${ports.get(shared)}`);
+    warn(`has no identity: port ${shared} of host ${host.name} belongs to ${ports.get(shared)}`);
     return undefined;
   }
 
@@ -208,8 +215,8 @@ class Members {
       return `hosts ${host.name} and ${other.name} both have the address ${task.address}`;
     if (!host.serviceAccounts.includes(account))
       return `host ${host.name} may not hold ${account}: run \`meshctl grant add ${host.name} ${account}\``;
-    const hasRoom = (this.#occupiedOn(host.name).room.get(rule) ?? 0) > 0;
-    return hasRoom
+    const hasCapacity = (this.#occupiedOn(host.name).capacity.get(rule) ?? 0) > 0;
+    return hasCapacity
       ? undefined
       : `host ${host.name} has ${WORKLOADS_PER_HOST_MAX} workloads already`;
   }
@@ -229,7 +236,7 @@ class Members {
   #occupiedOn(host: string): Occupied {
     const found = this.#occupied.get(host) ?? {
       count: 0,
-      room: new Map(),
+      capacity: new Map(),
       ports: new Map(),
       processes: new Map(),
     };
@@ -245,7 +252,7 @@ class Members {
     const ofEntries = this.#entries.flatMap((entry) => {
       const spec = readServiceEntry(entry);
       const wanted = spec.workloadSelector?.labels;
-      if (entry.metadata.namespace !== namespace || !wanted || !labelsHold(wanted, labels))
+      if (entry.metadata.namespace !== namespace || !wanted || !labelsMatch(wanted, labels))
         return [];
       return spec.ports.map((one) => named.get(one.name) ?? one.targetPort ?? one.number);
     });
@@ -280,14 +287,14 @@ function declarationOf(rule: ResourceDocument): WorkloadSpec {
 function servicesOf(
   rule: ResourceDocument,
   task: DiscoveredTask,
-  tell: (reason: string) => void,
+  warn: (reason: string) => void,
 ): NonNullable<WorkloadSpec["services"]> {
   return (readTaskWorkload(rule).services ?? []).flatMap((service) => {
     const ports = service.ports.flatMap(({ taskPort, ...port }) => {
       const found = task.ports.find(({ name }) => taskPort === undefined || name === taskPort);
       if (found !== undefined) return { ...port, targetPort: found.port };
       const known = task.ports.map(({ name }) => name).join(", ") || "none";
-      tell(`has no host port for ${service.name}:${port.port}; its host ports are: ${known}`);
+      warn(`has no host port for ${service.name}:${port.port}; its host ports are: ${known}`);
       return [];
     });
     return ports.length === 0 ? [] : { name: service.name, ports };

@@ -1,19 +1,22 @@
 // Units in portions for the wire. A portion is compressed once, and all hosts that need it share the result.
 import { deflateRawSync } from "node:zlib";
 import {
+  type ConfigUnit,
   UNIT_BYTES_MAX,
   UNITS_PER_MESSAGE_MAX,
-  type Unit,
 } from "../../agent/api/session/session.ts";
 import { digestOf } from "../../agent/pki/version-digest.ts";
 
 /** Keyed by a run's first unit, so an entry ends with that unit. It holds no other unit, and so keeps no replaced one in memory. */
-const packed = new WeakMap<Unit, { readonly digest: string; readonly packs: readonly string[] }>();
+const packed = new WeakMap<
+  ConfigUnit,
+  { readonly digest: string; readonly packs: readonly string[] }
+>();
 
-export const hashesOf = (units: readonly Unit[]): string[] => units.map(({ hash }) => hash);
+export const hashesOf = (units: readonly ConfigUnit[]): string[] => units.map(({ hash }) => hash);
 
 /** The units as packs of agent/api/session/deltas.ts, in their order. */
-export function packsOf(units: readonly Unit[]): readonly string[] {
+export function packsOf(units: readonly ConfigUnit[]): readonly string[] {
   const [first] = units;
   if (first === undefined) return [];
   const digest = digestOf(hashesOf(units));
@@ -27,7 +30,7 @@ export function packsOf(units: readonly Unit[]): readonly string[] {
 }
 
 /** Bounded in count and bytes, so that no message comes near MESSAGE_BYTES_MAX. */
-export const unitBatches = (units: readonly Unit[]): Unit[][] =>
+export const unitBatches = (units: readonly ConfigUnit[]): ConfigUnit[][] =>
   batches(units, ({ body }) => body.length, UNIT_BYTES_MAX);
 
 /** An item beyond `charsMax` is a batch by itself. */

@@ -7,14 +7,14 @@ import type { AuthorizationPolicySpec } from "../../agent/api/security/security.
 import type {
   CatalogEndpoint,
   CatalogService,
-  ClosedPart,
+  ConfigUnit,
+  FailClosedResource,
   MeshSettings,
-  Unit,
   UnitBody,
 } from "../../agent/api/session/session.ts";
 import { addTo } from "../../agent/base/add-to.ts";
 import { isSameJson } from "../../agent/base/same-json.ts";
-import type { Vocabulary } from "../../agent/policy/fail-closed/document-reader.ts";
+import type { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { HostRecord, MeshState, Position } from "../store/store.ts";
 import { stepUnitOf } from "./adoption-steps.ts";
@@ -25,9 +25,9 @@ import {
   type NeededSecret,
   secretOf,
 } from "./gateway-secrets.ts";
-import { type ClosedUnit, HostForms } from "./host-capabilities.ts";
+import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
-import { MeshFacts, NO_FACTS } from "./mesh-index.ts";
+import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 
 /** Whom a unit concerns. Least privilege, and less to send; a host that lacks a unit never knows it exists. */
@@ -38,7 +38,7 @@ type Scope =
   | { readonly is: "namespace"; readonly namespace: string };
 
 export interface ScopedUnit {
-  readonly unit: Unit;
+  readonly unit: ConfigUnit;
   readonly scope: Scope;
   readonly resource?: ResourceDocument;
   /** The host of the service that the unit describes, or whose endpoints it lists. */
@@ -58,15 +58,15 @@ interface Scopes {
 
 /** What all hosts of one vocabulary have in common. */
 interface Forms {
-  readonly closed: ReadonlyMap<ScopedUnit, ClosedUnit>;
+  readonly closed: ReadonlyMap<ScopedUnit, FailClosedUnit>;
   readonly segments: Map<string, Segment>;
   /** By the namespaces that they cover. */
   readonly shared: Map<string, SharedSegments>;
 }
 
 interface PublicationParts {
-  readonly factsOf: () => MeshFacts;
-  readonly forms: HostForms;
+  readonly factsOf: () => MeshIndex;
+  readonly forms: HostCapabilities;
   readonly secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   readonly networks: HostNetworks;
 }
@@ -79,12 +79,12 @@ export class Publication {
   readonly networks: HostNetworks;
   readonly #units: readonly ScopedUnit[];
   readonly #namespacesOf: ReadonlyMap<string, ReadonlySet<string>>;
-  readonly #factsOf: () => MeshFacts;
-  #facts: MeshFacts | undefined;
-  readonly #forms: HostForms;
+  readonly #factsOf: () => MeshIndex;
+  #facts: MeshIndex | undefined;
+  readonly #forms: HostCapabilities;
   readonly #secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   #secrets: ReadonlyMap<string, readonly NeededSecret[]> | undefined;
-  readonly #byVocabulary = new WeakMap<Vocabulary, Forms>();
+  readonly #byCapabilities = new WeakMap<Capabilities, Forms>();
   #scopes: Scopes | undefined;
   #resources: readonly ResourceDocument[] | undefined;
   #sharedDocuments: readonly ResourceDocument[] | undefined;
@@ -95,8 +95,8 @@ export class Publication {
     namespacesOf: ReadonlyMap<string, ReadonlySet<string>>,
     hosts: readonly HostRecord[] = [],
     {
-      factsOf = () => NO_FACTS,
-      forms = new HostForms(),
+      factsOf = () => EMPTY_MESH_INDEX,
+      forms = new HostCapabilities(),
       secretsOf = () => new Map(),
       networks = new HostNetworks(),
     }: Partial<PublicationParts> = {},
@@ -111,7 +111,7 @@ export class Publication {
     this.#forms = forms;
   }
 
-  get facts(): MeshFacts {
+  get facts(): MeshIndex {
     this.#facts ??= this.#factsOf();
     return this.#facts;
   }
@@ -170,7 +170,7 @@ export class Publication {
     let path = "";
     let common = shared.get(path) ?? new SharedSegments(segmentOf("*", all));
     shared.set(path, common);
-    for (const namespace of this.#guardedNamespaces(host)) {
+    for (const namespace of this.#namespacesWithUnits(host)) {
       const segment = segments.get(namespace) ?? segmentOf(namespace, byNamespace.get(namespace));
       segments.set(namespace, segment);
       path += `/${namespace}`;
@@ -181,7 +181,7 @@ export class Publication {
   }
 
   /** In the order a manifest lists them. */
-  unitsFor(host: string): Unit[] {
+  unitsFor(host: string): ConfigUnit[] {
     return this.viewFor(host).units;
   }
 
@@ -197,7 +197,7 @@ export class Publication {
   }
 
   /** Resources that the host cannot enforce as they are, and is sent closed. */
-  closedAt(host: string): ClosedPart[] {
+  failClosedAt(host: string): FailClosedResource[] {
     const namespaces = this.#namespacesOf.get(host);
     return [...this.#formsOf(host).closed].flatMap(([{ scope }, { part }]) =>
       concerns(scope, host, namespaces) ? part : [],
@@ -205,14 +205,16 @@ export class Publication {
   }
 
   /** The host's namespaces that have units, sorted. */
-  #guardedNamespaces(host: string): string[] {
+  #namespacesWithUnits(host: string): string[] {
     const { byNamespace } = this.#scoped;
     return [...(this.#namespacesOf.get(host) ?? [])].filter((one) => byNamespace.has(one)).sort();
   }
 
   #scopedTo(host: string): ScopedUnit[] {
     const { byNamespace, byHost } = this.#scoped;
-    const ofNamespaces = this.#guardedNamespaces(host).flatMap((one) => byNamespace.get(one) ?? []);
+    const ofNamespaces = this.#namespacesWithUnits(host).flatMap(
+      (one) => byNamespace.get(one) ?? [],
+    );
     return [...ofNamespaces, ...(byHost.get(host) ?? [])];
   }
 
@@ -223,17 +225,17 @@ export class Publication {
 
   /** Closed forms are looked for once for all hosts that know the same; nearly always there is none. */
   #formsOf(host: string): Forms {
-    const vocabulary = this.#forms.vocabularyOf(host);
-    const known = this.#byVocabulary.get(vocabulary);
+    const capabilities = this.#forms.capabilitiesOf(host);
+    const known = this.#byCapabilities.get(capabilities);
     if (known !== undefined) return known;
-    const closed = new Map<ScopedUnit, ClosedUnit>();
+    const closed = new Map<ScopedUnit, FailClosedUnit>();
     for (const scoped of this.#units) {
       const { unit, resource } = scoped;
-      const form = resource && this.#forms.closedUnit(unit, resource, vocabulary);
+      const form = resource && this.#forms.failClosedUnit(unit, resource, capabilities);
       if (form !== undefined) closed.set(scoped, form);
     }
     const forms = { closed, segments: new Map(), shared: new Map() };
-    this.#byVocabulary.set(vocabulary, forms);
+    this.#byCapabilities.set(capabilities, forms);
     return forms;
   }
 }
@@ -286,7 +288,7 @@ function concerns(
 
 const ALL: Scope = { is: "all" };
 
-function unitOf(body: UnitBody): Unit {
+function unitOf(body: UnitBody): ConfigUnit {
   const text = canonicalJson(body);
   return { hash: sha256Hex(text), body: text };
 }
@@ -300,13 +302,13 @@ interface ServiceUnits {
 }
 
 /** Its caches are keyed by content, so a publication that is never committed cannot change a later one. */
-export class UnitBook {
+export class UnitBuilder {
   /** Documents are immutable, and the stores return the same object until a document changes. */
   readonly #ofDocuments = new WeakMap<ResourceDocument, ScopedUnit>();
   #ofServices = new Map<string, ServiceUnits>();
-  readonly #forms: HostForms;
+  readonly #forms: HostCapabilities;
 
-  constructor(forms: HostForms) {
+  constructor(forms: HostCapabilities) {
     this.#forms = forms;
   }
 
@@ -333,7 +335,7 @@ export class UnitBook {
     const step = stepUnitOf(state.hosts);
     if (step !== undefined) units.push({ unit: unitOf({ is: "step", step }), scope: ALL });
     const { epoch, version } = state;
-    const facts = () => new MeshFacts(state, catalog, mesh.trustDomain);
+    const facts = () => new MeshIndex(state, catalog, mesh.trustDomain);
     const position = { epoch, version };
     const namespaces = namespacesOf(state);
     const secrets = () => secretsByHost(state);

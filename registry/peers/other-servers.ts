@@ -11,14 +11,14 @@ export const SHARE_DEADLINE_MS = 1_000;
 export const AGENTS_WITHIN_MS = SHARE_DEADLINE_MS / 2;
 export const SHARE_FRESH_MS = 4_000;
 /** Different questions within SHARE_FRESH_MS. It bounds the memory of answers, and what readers can make another server do. */
-export const QUESTIONS_MAX = 32;
+export const QUERIES_MAX = 32;
 /** Of one answer's list. The client takes 4 MiB. */
 const SHARE_BYTES_MAX = 3_500_000;
 /** A server is asked at least once a minute, so it may have run for this long after its last answer. */
-const UNASKED_MS = 60_000;
+const QUERY_INTERVAL_MAX_MS = 60_000;
 const REMEMBERED_MAX = 64;
 
-export interface Question<T> {
+export interface PeerQuery<T> {
   /** Below /servers/. */
   readonly topic: string;
   readonly body: object;
@@ -54,7 +54,7 @@ interface Failure {
   readonly status?: number;
 }
 
-interface Answer<T> {
+interface PeerResponse<T> {
   readonly url: string;
   readonly server: string;
   readonly share: T;
@@ -68,9 +68,9 @@ const ITSELF = "its URL leads to this server";
 
 export class OtherServers {
   readonly #deps: OtherServersDeps;
-  readonly #asked = new Map<string, Promise<Shares<unknown>>>();
+  readonly #cache = new Map<string, Promise<Shares<unknown>>>();
   /** By id, in the order of their last answers. */
-  readonly #heard = new Map<string, { readonly url: string; readonly atMs: number }>();
+  readonly #lastSeen = new Map<string, { readonly url: string; readonly atMs: number }>();
   /** The URL that answered last, by the server's list of URLs. */
   readonly #working = new WeakMap<readonly string[], string>();
   readonly #expiries = new Set<Timer>();
@@ -85,19 +85,19 @@ export class OtherServers {
   }
 
   /** Asks all other servers, or those with one of the URLs `only`. Never rejects. */
-  ask<T>(question: Question<T>, only?: readonly string[]): Promise<Shares<T>> {
-    const isAsked = (url: string): boolean => only?.includes(url) ?? true;
+  query<T>(query: PeerQuery<T>, only?: readonly string[]): Promise<Shares<T>> {
+    const isSelected = (url: string): boolean => only?.includes(url) ?? true;
     return this.#shared(
-      question,
-      this.#deps.servers().filter((urls) => urls.some(isAsked)),
+      query,
+      this.#deps.servers().filter((urls) => urls.some(isSelected)),
     );
   }
 
   /** Asks the server whose URLs sort first. Undefined: that is this server, or it gave no answer. */
-  async askFirst<T>(question: Question<T>): Promise<T | undefined> {
+  async queryFirst<T>(query: PeerQuery<T>): Promise<T | undefined> {
     const [first] = this.#deps.servers().toSorted();
     if (first === undefined || this.#deps.ownUrls().join() < first.join()) return undefined;
-    return (await this.#shared(question, [first])).shares[0]?.share;
+    return (await this.#shared(query, [first])).shares[0]?.share;
   }
 
   stop(): void {
@@ -105,41 +105,44 @@ export class OtherServers {
     for (const timer of this.#expiries) timer.cancel();
   }
 
-  #shared<T>(question: Question<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
+  #shared<T>(query: PeerQuery<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
     if (servers.length === 0)
-      return Promise.resolve({ shares: [], missing: this.#ended(question, [], []) });
-    const key = JSON.stringify([question.topic, question.body, servers]);
-    const known = this.#asked.get(key);
+      return Promise.resolve({ shares: [], missing: this.#ended(query, [], []) });
+    const key = JSON.stringify([query.topic, query.body, servers]);
+    const known = this.#cache.get(key);
     if (known !== undefined) return known as Promise<Shares<T>>;
-    if (this.#asked.size >= QUESTIONS_MAX && question.deadlineMs === undefined) {
-      const missing = servers.map((urls) => lacking(urls[0], "readers ask too much at once"));
+    if (this.#cache.size >= QUERIES_MAX && query.deadlineMs === undefined) {
+      const missing = servers.map((urls) =>
+        missingDataMessage(urls[0], "readers ask too much at once"),
+      );
       return Promise.resolve({ shares: [], missing });
     }
-    const asked = this.#gather(question, servers);
-    this.#asked.set(key, asked);
-    void asked.then(() => this.#expire(key));
-    return asked;
+    const pending = this.#gather(query, servers);
+    this.#cache.set(key, pending);
+    void pending.then(() => this.#expire(key));
+    return pending;
   }
 
   #expire(key: string): void {
     if (this.#isStopped) return;
     const timer = this.#deps.timers.after(SHARE_FRESH_MS, () => {
-      this.#asked.delete(key);
+      this.#cache.delete(key);
       this.#expiries.delete(timer);
     });
     this.#expiries.add(timer);
   }
 
-  async #gather<T>(question: Question<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
-    const results = await Promise.all(servers.map((urls) => this.#askOne(question, urls)));
-    const answers = new Map(
+  async #gather<T>(query: PeerQuery<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
+    const results = await Promise.all(servers.map((urls) => this.#queryOne(query, urls)));
+    const responses = new Map(
       results.flatMap((one) => (one.ok ? [[one.value.server, one.value]] : [])),
     );
-    for (const { server, url } of answers.values()) {
-      this.#heard.delete(server);
-      this.#heard.set(server, { url, atMs: this.#deps.clock.wallMs() });
+    for (const { server, url } of responses.values()) {
+      this.#lastSeen.delete(server);
+      this.#lastSeen.set(server, { url, atMs: this.#deps.clock.wallMs() });
     }
-    for (const id of [...this.#heard.keys()].slice(0, -REMEMBERED_MAX)) this.#heard.delete(id);
+    for (const id of [...this.#lastSeen.keys()].slice(0, -REMEMBERED_MAX))
+      this.#lastSeen.delete(id);
     const own = this.#deps.ownUrls();
     const failed = servers.flatMap((urls, i) => {
       const result = results[i];
@@ -149,33 +152,38 @@ export class OtherServers {
     });
     const silent = failed.flatMap(({ urls }) => urls);
     return {
-      shares: [...answers.values()],
+      shares: [...responses.values()],
       missing: [
-        ...failed.map(({ urls, reason }) => lacking(urls[0], reason)),
-        ...this.#ended(question, [...answers.keys()], silent),
+        ...failed.map(({ urls, reason }) => missingDataMessage(urls[0], reason)),
+        ...this.#ended(query, [...responses.keys()], silent),
       ],
     };
   }
 
   /** A server's memory ends with it, and so does its entry in the list of servers. */
-  #ended({ sinceMs }: Question<unknown>, ids: readonly string[], silent: readonly string[]) {
+  #ended({ sinceMs }: PeerQuery<unknown>, ids: readonly string[], silent: readonly string[]) {
     if (sinceMs === undefined) return [];
-    const urls = [...this.#heard]
-      .filter(([id, { atMs }]) => !ids.includes(id) && atMs + UNASKED_MS > sinceMs)
+    const urls = [...this.#lastSeen]
+      .filter(([id, { atMs }]) => !ids.includes(id) && atMs + QUERY_INTERVAL_MAX_MS > sinceMs)
       .map(([, { url }]) => url)
       .filter((url) => !silent.includes(url));
-    return [...new Set(urls)].map((url) => lacking(url, "it stopped or restarted in this period"));
+    return [...new Set(urls)].map((url) =>
+      missingDataMessage(url, "it stopped or restarted in this period"),
+    );
   }
 
   /** Tries all URLs of the server at once, until one is known to work. */
-  #askOne<T>(question: Question<T>, urls: readonly string[]): Promise<Result<Answer<T>, string>> {
-    const { deadlineMs = SHARE_DEADLINE_MS } = question;
+  #queryOne<T>(
+    query: PeerQuery<T>,
+    urls: readonly string[],
+  ): Promise<Result<PeerResponse<T>, string>> {
+    const { deadlineMs = SHARE_DEADLINE_MS } = query;
     const working = this.#working.get(urls);
     const tried = working === undefined ? urls : [working];
     const abort = new AbortController();
     return new Promise((resolve) => {
       let [left, isOver] = [tried.length, false];
-      const end = (result: Result<Answer<T>, string>): void => {
+      const end = (result: Result<PeerResponse<T>, string>): void => {
         if (isOver) return;
         isOver = true;
         timer.cancel();
@@ -188,7 +196,7 @@ export class OtherServers {
         end(err("it did not answer in time")),
       );
       for (const url of tried)
-        void this.#post(question, url, abort.signal).then((result) => {
+        void this.#post(query, url, abort.signal).then((result) => {
           if (--left === 0 || result.ok) end(result);
         });
     });
@@ -196,18 +204,20 @@ export class OtherServers {
 
   /** The error is a text of ours, never the other server's. */
   async #post<T>(
-    { topic, body, schema }: Question<T>,
+    { topic, body, schema }: PeerQuery<T>,
     url: string,
     signal: AbortSignal,
-  ): Promise<Result<Answer<T>, string>> {
+  ): Promise<Result<PeerResponse<T>, string>> {
     const { post, ownId } = this.#deps;
     const target = new URL(`/servers/${topic}?from=${ownId}`, url);
-    const answer = await post(target, body, signal).catch(() => undefined);
-    if (answer?.ok !== true) {
-      if (answer?.error.status === undefined) return err("it cannot be reached, or is busy");
-      return err(answer.error.status === 404 ? "it runs an older version" : "it refused to answer");
+    const response = await post(target, body, signal).catch(() => undefined);
+    if (response?.ok !== true) {
+      if (response?.error.status === undefined) return err("it cannot be reached, or is busy");
+      return err(
+        response.error.status === 404 ? "it runs an older version" : "it refused to answer",
+      );
     }
-    const outer = envelope.safeParse(answer.value);
+    const outer = envelope.safeParse(response.value);
     if (outer.data?.server === ownId) return err(ITSELF);
     const share = schema.safeParse(outer.data?.share);
     if (!outer.success || !share.success) return err("its answer is malformed");
@@ -215,7 +225,7 @@ export class OtherServers {
   }
 }
 
-export const lacking = (url: string | undefined, reason: string): string =>
+export const missingDataMessage = (url: string | undefined, reason: string): string =>
   `Data of the config server ${url} is missing: ${reason}.`;
 
 /** The first items that fit into one answer. */

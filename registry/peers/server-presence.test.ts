@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { type ServerList, SPREAD_MS_MAX } from "../../agent/api/session/server-list.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { PRESENCE_LOOK_MS, ServerPresence, serverListOf } from "./server-presence.ts";
+import { PRESENCE_POLL_MS, ServerPresence, serverListOf } from "./server-presence.ts";
 
 const [A, A2, B] = ["https://a", "https://a2", "https://b"];
 
@@ -43,7 +43,7 @@ test("agents hear of changes only, and keep the list while the store is away", a
   await presence.start();
   for (const next of [[], [JSON.stringify([A, A2]), '["ftp://c"]'], undefined]) {
     others = next;
-    clock.pass(PRESENCE_LOOK_MS);
+    clock.pass(PRESENCE_POLL_MS);
     await new Promise((resolve) => setImmediate(resolve));
   }
   expect(lists).toEqual([[[B]], [[A, A2], [B]]]);
@@ -63,16 +63,16 @@ test("a server that is cut off from the store hands its agents over, unless all 
     isReadyAt: async (url) => url === A && world.isOtherReady,
     handOver: () => ++world.handOvers,
   });
-  const look = async (change: Partial<typeof world>) => {
+  const poll = async (change: Partial<typeof world>) => {
     Object.assign(world, change);
-    clock.pass(PRESENCE_LOOK_MS);
+    clock.pass(PRESENCE_POLL_MS);
     await new Promise((resolve) => setImmediate(resolve));
     return [presence.isReady, world.handOvers];
   };
   await presence.start();
-  expect(await look({ reachesStore: false })).toEqual([false, 0]);
-  expect(await look({ isOtherReady: false })).toEqual([false, 0]);
-  expect(await look({ isOtherReady: true })).toEqual([false, 1]);
-  expect(await look({ reachesStore: true })).toEqual([true, 1]);
+  expect(await poll({ reachesStore: false })).toEqual([false, 0]);
+  expect(await poll({ isOtherReady: false })).toEqual([false, 0]);
+  expect(await poll({ isOtherReady: true })).toEqual([false, 1]);
+  expect(await poll({ reachesStore: true })).toEqual([true, 1]);
   await presence.stop();
 });

@@ -11,14 +11,14 @@ import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { Store } from "../store/store.ts";
 
-export const PRESENCE_LOOK_MS = 3_000;
+export const PRESENCE_POLL_MS = 3_000;
 /** Agents arrive at one server this far apart, on average. A new session costs 4 ms of a slow core.
  *  The gap must be longer: the runtime serves the newest handshake first, so an operator can wait for the whole of an overload. */
 const ARRIVAL_GAP_MS = 6;
 /** Below this an agent's own back-off spreads as much. */
 const SPREAD_MS_MIN = 128;
 /** Failed looks in a row before a hand-over. If the store itself is down, the other servers have failed once by then. */
-const CUT_OFF_LOOKS = 2;
+const CUT_OFF_POLLS = 2;
 
 export interface PresenceDeps {
   readonly store: Pick<Store, "exchange">;
@@ -38,11 +38,11 @@ export class ServerPresence {
   readonly #deps: PresenceDeps;
   #others: readonly (readonly string[])[] = [];
   #peers: ServerList["servers"] = [];
-  #told = "";
+  #lastList = "";
   #timer: Timer | undefined;
   #isStopped = false;
-  #failedLooks = 0;
-  #looking: Promise<void> = Promise.resolve();
+  #failedPolls = 0;
+  #polling: Promise<void> = Promise.resolve();
 
   constructor(deps: PresenceDeps) {
     this.#deps = deps;
@@ -65,25 +65,25 @@ export class ServerPresence {
 
   /** The last look reached the store. */
   get isReady(): boolean {
-    return this.#failedLooks === 0;
+    return this.#failedPolls === 0;
   }
 
   /** Resolves after the first look. Never rejects. */
   start(): Promise<void> {
-    this.#looking = this.#look().then(() => {
+    this.#polling = this.#poll().then(() => {
       if (this.#isStopped) return;
-      this.#timer = this.#deps.timers.after(PRESENCE_LOOK_MS, () => void this.start());
+      this.#timer = this.#deps.timers.after(PRESENCE_POLL_MS, () => void this.start());
     });
-    return this.#looking;
+    return this.#polling;
   }
 
   stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
-    return this.#looking;
+    return this.#polling;
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { store, log, ownUrls, hostCount, onList } = this.#deps;
     // Agents reject a whole list for one malformed URL.
     const own = ownUrls()
@@ -92,18 +92,18 @@ export class ServerPresence {
     try {
       const texts = await store.exchange(JSON.stringify(own), "servers");
       this.#others = texts.map((text) => JSON.parse(text)).filter((urls) => isUrlList(urls));
-      this.#failedLooks = 0;
+      this.#failedPolls = 0;
     } catch (cause) {
-      if (++this.#failedLooks >= CUT_OFF_LOOKS) this.#handOverIfAlone();
+      if (++this.#failedPolls >= CUT_OFF_POLLS) this.#handOverIfAlone();
       log.debug("cannot read the list of servers; keeping the last one", { cause: String(cause) });
     }
     const list = serverListOf([own, ...this.#others], hostCount());
     const text = JSON.stringify(list);
-    if (text === this.#told) return;
+    if (text === this.#lastList) return;
     const peers = list.servers.filter((urls) => urls.length > 0 && urls.join() !== own.join());
     this.#peers = this.#others.length === 0 ? [] : peers;
     onList(list);
-    this.#told = text;
+    this.#lastList = text;
   }
 
   /** Does not wait for the answers: a dead server takes seconds to give none. */

@@ -14,8 +14,8 @@ import { watchReply } from "./watch-message.ts";
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
 export const UNITS_KNOWN_MAX = 25_000;
 /** Kinds, and fields of those that guard something. */
-const RUNS_MAX = 4096;
-const SPEAKS_MAX = 32;
+const CAPABILITIES_MAX = 4096;
+const FEATURES_MAX = 32;
 /** More reasons than these are counted, not kept: one nack must not fill the server. */
 export const NACK_REASONS_MAX = 32;
 export const NACK_REASON_CHARS_MAX = 1024;
@@ -26,10 +26,10 @@ const message = z.discriminatedUnion("type", [
     type: z.literal("hello"),
     agentVersion: z.string().regex(/^[\w.+-]{0,64}$/),
     host: z.string().max(128),
-    runs: z.array(z.string().max(128)).max(RUNS_MAX),
+    runs: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
     ...position,
     units: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
-    speaks: z.array(z.string().max(64)).max(SPEAKS_MAX).default([]),
+    speaks: z.array(z.string().max(64)).max(FEATURES_MAX).default([]),
   }),
   z.strictObject({ type: z.literal("ack"), ...position }),
   edgeReport,

@@ -11,19 +11,19 @@
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import { SPEAKS_CREDENTIALS } from "../../agent/api/session/credentials.ts";
-import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/session/decisions.ts";
+import { type DecisionResponse, SPEAKS_DECISIONS } from "../../agent/api/session/decisions.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import { type HostReport, SPEAKS_REPORTS } from "../../agent/api/session/host-report.ts";
-import type { Recall } from "../../agent/api/session/recordings.ts";
+import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/session/server-list.ts";
 import type { AgentMessage, ServerMessage } from "../../agent/api/session/session.ts";
-import { COPY_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
+import { CLONE_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
 import {
   SPEAKS_UPGRADES,
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/session/upgrades.ts";
-import { SPEAKS_WATCHES, type Watch, type WatchAnswer } from "../../agent/api/session/watches.ts";
+import { SPEAKS_WATCHES, type Watch, type WatchResult } from "../../agent/api/session/watches.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
@@ -33,26 +33,26 @@ import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
-import { AgentQuestions, type DecisionFound } from "./pending-requests.ts";
-import { AgentRest } from "./push-throttle.ts";
+import { type DecisionFound, PendingRequests } from "./pending-requests.ts";
+import { PushThrottle } from "./push-throttle.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
 /** How long an agent may take to say hello. */
 export const HELLO_TIMEOUT_MS = 10_000;
 /** How long an agent may take to receive a version and answer it; slower ones are dropped and start again. */
-export const ANSWER_TIMEOUT_MS = 30_000;
+export const ACK_TIMEOUT_MS = 30_000;
 /** How long a server that may lag sends nothing to an agent with a newer version. After that, its state counts as restored from a copy. */
 export const CATCH_UP_MS = 15_000;
 
 /** WebSocket close codes of ours (RFC 6455 7.4.2 leaves 4000-4999 to applications). */
 export const CLOSE = {
-  nonsense: 4400,
+  badMessage: 4400,
   notEntitled: NOT_ENTITLED_CLOSE_CODE,
   /** Removed for absence. Unlike after `notEntitled`, the host may join again by itself. */
   wasAbsent: 4404,
   tooSlow: 4408,
   replaced: 4409,
-  copy: COPY_CLOSE_CODE,
+  copy: CLONE_CLOSE_CODE,
 } as const;
 
 /** A close frame holds 123 bytes (RFC 6455 5.5). Reasons may quote the agent, which chooses their length and characters. */
@@ -63,7 +63,7 @@ export interface SessionSocket {
   send(text: string): Promise<void>;
   close(code: number, reason: string): void;
   /** Pings the other end. False once nothing came from it for that long, and when the connection is gone. */
-  answers(silenceMaxMs: number): Promise<boolean>;
+  isAlive(silenceMaxMs: number): Promise<boolean>;
 }
 
 export type SessionState = "greeting" | "claiming" | "current" | "sending" | "awaiting" | "closed";
@@ -93,9 +93,9 @@ export interface SessionDeps extends FeedDeps {
   /** The hub is about to offer a version to all sessions of this sort. */
   isOfferDue(isFlat: boolean): boolean;
   /** `runs` of the hello: it decides what `latest` has for this host. */
-  canEnforce(runs: readonly string[]): void;
-  readonly heard?: (host: string, report: EdgeReport) => void;
-  readonly heardRollouts?: (host: string, report: RolloutReport) => void;
+  recordCapabilities(runs: readonly string[]): void;
+  readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
+  readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
   /** Undefined: it cannot be read. */
   openSecret?(secret: SealedSecret): string | undefined;
@@ -130,14 +130,14 @@ export class AgentSession {
   #state: SessionState = "greeting";
   #deadline: Timer;
   #feed: VersionFeed | undefined;
-  #runs: readonly string[] = [];
+  #capabilities: readonly string[] = [];
   /** What it ran when it said hello. */
   #ran: Position = { epoch: 0, version: 0 };
   /** It holds no Publication, so that a frozen agent keeps little in memory. */
   #offered: { readonly position: Position; readonly view: HostView } | undefined;
   #offerPublishedAtMs = 0;
   /** The host's addresses and grants at the last offer. The agent compiles and asks for certificates when it gets a version. */
-  #standing: string | undefined;
+  #hostFingerprint: string | undefined;
   /** The next version is sent even if its units are the same. */
   #isVersionOwed = false;
   #acked: Position | undefined;
@@ -145,30 +145,30 @@ export class AgentSession {
   #nack: Nack | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
-  #speaksDecisions = false;
-  #speaksCredentials = false;
+  #supportsDecisions = false;
+  #supportsCredentials = false;
   readonly #credentials = new CredentialOffer();
-  readonly #questions: AgentQuestions<DecisionAnswer>;
-  #speaksUpgrades = false;
-  #speaksServers = false;
-  #speaksReports = false;
+  readonly #decisions: PendingRequests<DecisionResponse>;
+  #supportsUpgrades = false;
+  #supportsServers = false;
+  #supportsReports = false;
   /** Made at the first question. */
-  #reports: AgentQuestions<HostReport> | undefined;
+  #reports: PendingRequests<HostReport> | undefined;
   #isCatchingUp = false;
-  readonly #rest = new AgentRest();
-  #isResting = false;
-  readonly #upgrades: AgentQuestions<UpgradeReport>;
+  readonly #throttle = new PushThrottle();
+  #isThrottled = false;
+  readonly #upgrades: PendingRequests<UpgradeReport>;
   /** Undefined: its agent cannot be watched. */
-  #watches: AgentQuestions<WatchAnswer> | undefined;
+  #watches: PendingRequests<WatchResult> | undefined;
 
-  constructor(who: AgentPeer, deps: SessionDeps) {
-    this.host = who.host;
-    this.#localAddress = who.localAddress;
-    this.remoteAddress = who.remoteAddress;
-    this.ownAddresses = who.ownAddresses ?? [];
+  constructor(peer: AgentPeer, deps: SessionDeps) {
+    this.host = peer.host;
+    this.#localAddress = peer.localAddress;
+    this.remoteAddress = peer.remoteAddress;
+    this.ownAddresses = peer.ownAddresses ?? [];
     this.#deps = deps;
-    this.#questions = new AgentQuestions(deps.timers);
-    this.#upgrades = new AgentQuestions(deps.timers);
+    this.#decisions = new PendingRequests(deps.timers);
+    this.#upgrades = new PendingRequests(deps.timers);
     this.#deadline = deps.timers.after(HELLO_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no hello in time"),
     );
@@ -194,22 +194,22 @@ export class AgentSession {
   receive(text: string): void {
     if (this.#state === "closed") return;
     const message = parseAgentMessage(text);
-    if (!message.ok) this.close(CLOSE.nonsense, message.error);
+    if (!message.ok) this.close(CLOSE.badMessage, message.error);
     else if (message.value.type === "hello") this.#greet(message.value);
     else if (message.value.type === "edges" || message.value.type === "rollouts")
-      this.#hear(message.value);
-    else if (message.value.type === "decision") this.#questions.heard(message.value);
-    else if (message.value.type === "report") this.#reports?.heard(message.value);
-    else if (message.value.type === "upgrade") this.#upgrades.heard(message.value);
-    else if (message.value.type === "watch") this.#watches?.heard(message.value);
-    else this.#answer(message.value);
+      this.#onReport(message.value);
+    else if (message.value.type === "decision") this.#decisions.onReply(message.value);
+    else if (message.value.type === "report") this.#reports?.onReply(message.value);
+    else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
+    else if (message.value.type === "watch") this.#watches?.onReply(message.value);
+    else this.#onAckOrNack(message.value);
   }
 
-  #hear(report: EdgeReport | RolloutReport): void {
-    if (this.#state === "greeting") this.close(CLOSE.nonsense, "traffic before hello");
+  #onReport(report: EdgeReport | RolloutReport): void {
+    if (this.#state === "greeting") this.close(CLOSE.badMessage, "traffic before hello");
     else if (this.#state === "claiming") return;
-    else if (report.type === "edges") this.#deps.heard?.(this.host, report);
-    else this.#deps.heardRollouts?.(this.host, report);
+    else if (report.type === "edges") this.#deps.onEdgeReport?.(this.host, report);
+    else this.#deps.onRolloutReport?.(this.host, report);
   }
 
   /** Its agent reads no deltas. */
@@ -221,7 +221,7 @@ export class AgentSession {
   offer(): boolean {
     const [publication, feed] = [this.#deps.latest(), this.#feed];
     if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
-    if (this.#isResting) return false;
+    if (this.#isThrottled) return false;
     const { position } = publication;
     if (position === this.#offered?.position || (this.#isCatchingUp && this.#isAhead)) return false;
     const view = publication.viewFor(this.host);
@@ -236,8 +236,8 @@ export class AgentSession {
     }
     this.#state = "sending";
     this.#offerPublishedAtMs = this.#deps.publishedAtMs();
-    this.#rest.sent(this.#deps.clock.nowMs());
-    this.#deadline = this.#deps.timers.after(ANSWER_TIMEOUT_MS, () =>
+    this.#throttle.sent(this.#deps.clock.nowMs());
+    this.#deadline = this.#deps.timers.after(ACK_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no answer to a version in time"),
     );
     void this.#send(feed, position, view, edit);
@@ -247,10 +247,10 @@ export class AgentSession {
   /** Whether the agent must get this version even if it has all of its units. Notes that it gets it. */
   #isNeeded({ epoch, version }: Position): boolean {
     const record = this.#deps.recordOf(this.host);
-    const standing = `${record?.addresses} ${record?.serviceAccounts}`;
+    const fingerprint = `${record?.addresses} ${record?.serviceAccounts}`;
     const isOwed = this.#isVersionOwed || this.#nack !== undefined;
-    const hasMoved = standing !== this.#standing;
-    this.#standing = standing;
+    const hasMoved = fingerprint !== this.#hostFingerprint;
+    this.#hostFingerprint = fingerprint;
     this.#isVersionOwed = false;
     const acked = this.#acked;
     // An agent that has the newest version needs no push: a server that restarts meets its agents without a storm.
@@ -261,37 +261,37 @@ export class AgentSession {
   /** The pool or its keys may have changed; the newest only. */
   offerGossip(): void {
     const message = this.#isAdmitted ? this.#members?.() : undefined;
-    if (message !== undefined) this.#tellSoon(message);
+    if (message !== undefined) this.#post(message);
   }
 
   /** Before the version that needs them. */
   offerCredentials(): void {
     const { latest, openSecret } = this.#deps;
     const publication = latest();
-    if (!this.#isAdmitted || !this.#speaksCredentials || !publication || !openSecret) return;
+    if (!this.#isAdmitted || !this.#supportsCredentials || !publication || !openSecret) return;
     const secrets = publication.secretsFor(this.host);
     for (const message of this.#credentials.due(secrets, openSecret)) {
       // The acknowledgement of a version shows that the agent has read the credentials before it.
       this.#isVersionOwed = true;
-      this.#tellSoon(message);
+      this.#post(message);
     }
   }
 
   /** Its agent learns of other servers, so it can move to one. */
   get canMove(): boolean {
-    return this.#speaksServers;
+    return this.#supportsServers;
   }
 
   offerServers(list: ServerList | undefined): void {
-    if (this.#isAdmitted && this.#speaksServers && list !== undefined) this.#tellSoon(list);
+    if (this.#isAdmitted && this.#supportsServers && list !== undefined) this.#post(list);
   }
 
   get #isAdmitted(): boolean {
     return !["greeting", "claiming", "closed"].includes(this.#state);
   }
 
-  #tellSoon(message: ServerMessage): void {
-    this.#tell(message).catch((cause: unknown) =>
+  #post(message: ServerMessage): void {
+    this.#write(message).catch((cause: unknown) =>
       this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`),
     );
   }
@@ -306,10 +306,10 @@ export class AgentSession {
     this.ended();
   }
 
-  answers(silenceMaxMs: number): Promise<boolean> {
+  isAlive(silenceMaxMs: number): Promise<boolean> {
     return this.#state === "closed"
       ? Promise.resolve(false)
-      : this.#deps.socket.answers(silenceMaxMs);
+      : this.#deps.socket.isAlive(silenceMaxMs);
   }
 
   /** The connection is gone. */
@@ -317,7 +317,7 @@ export class AgentSession {
     if (this.#state === "closed") return;
     this.#state = "closed";
     this.#deadline.cancel();
-    this.#questions.end();
+    this.#decisions.end();
     this.#reports?.end();
     this.#upgrades.end();
     this.#watches?.end();
@@ -327,49 +327,49 @@ export class AgentSession {
 
   /** Undefined: its agent is too old to be asked. */
   explain(id: string): Promise<DecisionFound> | undefined {
-    if (!this.#speaksDecisions || this.#state === "closed") return undefined;
-    return this.#questions.ask((turn) => this.#tellSoon({ type: "decision", turn, id }));
+    if (!this.#supportsDecisions || this.#state === "closed") return undefined;
+    return this.#decisions.request((turn) => this.#post({ type: "decision", turn, id }));
   }
 
   async report(): Promise<Result<HostReport, string>> {
-    if (!this.#speaksReports) return err("its agent is too old to report: upgrade it");
-    this.#reports ??= new AgentQuestions(this.#deps.timers);
-    return this.#reports.ask((turn) => this.#tellSoon({ type: "report", turn }));
+    if (!this.#supportsReports) return err("its agent is too old to report: upgrade it");
+    this.#reports ??= new PendingRequests(this.#deps.timers);
+    return this.#reports.request((turn) => this.#post({ type: "report", turn }));
   }
 
   async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    if (!this.#speaksUpgrades) return err("its agent is too old: run `meshctl upgrade` there");
-    return this.#upgrades.ask((turn) => this.#tellSoon({ type: "upgrade", turn, order }));
+    if (!this.#supportsUpgrades) return err("its agent is too old: run `meshctl upgrade` there");
+    return this.#upgrades.request((turn) => this.#post({ type: "upgrade", turn, order }));
   }
 
-  async watch(watch: Watch | Recall): Promise<Result<WatchAnswer, string>> {
-    const asked = this.#watches?.ask((turn) => this.#tellSoon({ type: "watch", turn, watch }));
-    return asked ?? err("its agent is too old: run `meshctl upgrade` there");
+  async watch(watch: Watch | RecordingQuery): Promise<Result<WatchResult, string>> {
+    const pending = this.#watches?.request((turn) => this.#post({ type: "watch", turn, watch }));
+    return pending ?? err("its agent is too old: run `meshctl upgrade` there");
   }
 
-  get watchesAnswered(): number {
-    return this.#watches?.answered ?? 0;
+  get watchReplyCount(): number {
+    return this.#watches?.replyCount ?? 0;
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
     if (this.#state !== "greeting") {
-      this.close(CLOSE.nonsense, "a second hello");
+      this.close(CLOSE.badMessage, "a second hello");
       return;
     }
     if (hello.host !== this.host) {
       this.close(CLOSE.notEntitled, "hello names another host than the certificate");
       return;
     }
-    this.#runs = hello.runs;
+    this.#capabilities = hello.runs;
     this.#agentVersion = hello.agentVersion;
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.speaks ?? []);
-    this.#speaksDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
-    this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
-    this.#speaksReports = hello.speaks?.includes(SPEAKS_REPORTS) ?? false;
-    this.#speaksServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
-    this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
+    this.#supportsDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
+    this.#supportsCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
+    this.#supportsReports = hello.speaks?.includes(SPEAKS_REPORTS) ?? false;
+    this.#supportsServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
+    this.#supportsUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
     if (hello.speaks?.includes(SPEAKS_WATCHES))
-      this.#watches = new AgentQuestions(this.#deps.timers);
+      this.#watches = new PendingRequests(this.#deps.timers);
     const { host, agentVersion, version } = hello;
     this.#deps.log.debug("agent session opened", {
       host,
@@ -388,8 +388,8 @@ export class AgentSession {
   admit(): void {
     if (this.#state !== "claiming") return;
     this.#state = "current";
-    this.#deps.canEnforce(this.#runs);
-    this.#runs = [];
+    this.#deps.recordCapabilities(this.#capabilities);
+    this.#capabilities = [];
     this.#isCatchingUp = this.#isAhead && this.#deps.mayLag?.() === true;
     if (this.#isCatchingUp) this.#deps.timers.after(CATCH_UP_MS, () => this.#endCatchUp());
     else this.#warnIfAhead();
@@ -436,10 +436,10 @@ export class AgentSession {
       });
       this.offerGossip(); // in the same turn, so that both messages share one write
       let chars = 0;
-      for (const message of ahead) chars += await this.#tell(message);
+      for (const message of ahead) chars += await this.#write(message);
       // The answer can be here before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
-      chars += await this.#tell(last);
+      chars += await this.#write(last);
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
       if (this.#state !== "closed") meter?.pushFailed();
@@ -448,27 +448,27 @@ export class AgentSession {
   }
 
   /** Resolves to the length of the text that was sent. */
-  #tell(message: ServerMessage): Promise<number> {
+  #write(message: ServerMessage): Promise<number> {
     if (this.#state === "closed") return Promise.resolve(0);
     const text = JSON.stringify(message);
     const { length } = text;
     return this.#deps.socket.send(text).then(() => length);
   }
 
-  #answer(answer: Extract<AgentMessage, { type: "ack" | "nack" }>): void {
+  #onAckOrNack(reply: Extract<AgentMessage, { type: "ack" | "nack" }>): void {
     const offered = this.#offered;
     const { epoch, version } = offered?.position ?? { epoch: -1, version: -1 };
     if (
       this.#state !== "awaiting" ||
       offered === undefined ||
-      answer.epoch !== epoch ||
-      answer.version !== version
+      reply.epoch !== epoch ||
+      reply.version !== version
     ) {
-      this.close(CLOSE.nonsense, "an answer to what was not sent");
+      this.close(CLOSE.badMessage, "an answer to what was not sent");
       return;
     }
     this.#deadline.cancel();
-    if (answer.type === "ack") {
+    if (reply.type === "ack") {
       // The first version of a session may have been published long before the agent connected.
       if (this.#acked !== undefined)
         this.#deps.meter?.converged(this.#deps.clock.nowMs() - this.#offerPublishedAtMs);
@@ -479,7 +479,7 @@ export class AgentSession {
       this.#feed?.settle(offered.view);
     } else {
       // What it kept of a refused version is its affair: what this session sent since the last ack is sent again.
-      const { reasons } = answer;
+      const { reasons } = reply;
       this.#deps.meter?.rejected();
       const level = reasons.join() === this.#nack?.reasons.join() ? "debug" : "warn";
       this.#nack = { epoch, version, reasons, atMs: this.#deps.clock.wallMs() };
@@ -488,14 +488,15 @@ export class AgentSession {
     this.#state = "current";
     this.#deps.changed(this);
     const isBehind = this.#deps.latest()?.position !== offered.position;
-    const restMs = this.#rest.answered(this.#deps.clock.nowMs(), isBehind);
-    this.#isResting = restMs > 0;
-    if (this.#isResting) this.#deadline = this.#deps.timers.after(restMs, () => this.#endRest());
-    else this.#endRest();
+    const throttleMs = this.#throttle.onReply(this.#deps.clock.nowMs(), isBehind);
+    this.#isThrottled = throttleMs > 0;
+    if (this.#isThrottled)
+      this.#deadline = this.#deps.timers.after(throttleMs, () => this.#endThrottle());
+    else this.#endThrottle();
   }
 
-  #endRest(): void {
-    this.#isResting = false;
+  #endThrottle(): void {
+    this.#isThrottled = false;
     if (!this.#deps.isOfferDue(this.isFlat)) this.offer();
   }
 }

@@ -27,13 +27,13 @@ export class BatchSigner {
 
   /** Rejects if the signer does. */
   async sign(leaf: string): Promise<SignedLeaf> {
-    this.#open ??= this.#begin();
+    this.#open ??= this.#openBatch();
     const index = this.#open.leaves.push(leaf) - 1;
     const [tree, signed] = await this.#open.signed;
     return { ...signed, proof: tree.proofOf(index) };
   }
 
-  #begin(): Batch {
+  #openBatch(): Batch {
     const leaves: string[] = [];
     const signed = Promise.resolve().then(async () => {
       this.#open = undefined;

@@ -2,10 +2,10 @@ import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import {
-  type Claimant,
+  type Candidate,
+  CloneDetector,
   type Holder,
-  SEAT_KEPT_MS,
-  Seats,
+  RESERVATION_MS,
   SILENCE_WHEN_LOST_MAX_MS,
   type Verdict,
 } from "./clone-detector.ts";
@@ -14,21 +14,21 @@ const ORIGINAL = "10.0.0.1";
 const COPY = "10.0.0.2";
 
 let clock: VirtualClock;
-let seats: Seats;
+let clones: CloneDetector;
 let holder: Holder | undefined;
 let stored: string | undefined;
 /** How often the session that has the seat was asked whether it is there, and how long it might be silent. */
-let questions: number;
-let patienceMs: number;
+let probes: number;
+let timeoutMs: number;
 let isSilent: boolean;
 
 beforeEach(() => {
   clock = new VirtualClock();
   stored = ORIGINAL;
   holder = undefined;
-  questions = 0;
+  probes = 0;
   isSilent = false;
-  seats = new Seats({
+  clones = new CloneDetector({
     clock,
     log: SILENT_LOG,
     holderOf: () => holder,
@@ -37,60 +37,60 @@ beforeEach(() => {
   });
 });
 
-const at = (remoteAddress: string | undefined): Claimant => ({ host: "a", remoteAddress });
-function sit(remoteAddress: string | undefined, isThere = true): void {
+const at = (remoteAddress: string | undefined): Candidate => ({ host: "a", remoteAddress });
+function setActive(remoteAddress: string | undefined, isThere = true): void {
   holder = {
     ...at(remoteAddress),
-    answers: (silenceMaxMs) => {
-      questions++;
-      patienceMs = silenceMaxMs;
+    isAlive: (silenceMaxMs) => {
+      probes++;
+      timeoutMs = silenceMaxMs;
       return Promise.resolve(isThere);
     },
   };
 }
 const claim = (remoteAddress: string | undefined): Promise<Verdict> =>
-  new Promise((resolve) => seats.claim(at(remoteAddress), resolve));
+  new Promise((resolve) => clones.claim(at(remoteAddress), resolve));
 
 test("a host without a session gets its seat within the call", () => {
   const verdicts: Verdict[] = [];
-  seats.claim(at(ORIGINAL), (verdict) => verdicts.push(verdict));
+  clones.claim(at(ORIGINAL), (verdict) => verdicts.push(verdict));
   expect(verdicts).toEqual(["seated"]);
 });
 
 test("an agent that lost its connection, moved or was restarted replaces its own silent session", async () => {
   for (const from of [ORIGINAL, COPY, undefined]) {
-    sit(ORIGINAL, false);
+    setActive(ORIGINAL, false);
     expect(await claim(from)).toBe("seated");
   }
-  expect(seats.copiesOf("a")).toEqual([]);
+  expect(clones.copiesOf("a")).toEqual([]);
 });
 
 test("who joins learns where its name is taken, unless the holder is silent", async () => {
-  expect(await seats.answering("a")).toBeUndefined();
-  sit(ORIGINAL);
-  expect(await seats.answering("a")).toEqual({ at: ORIGINAL });
-  sit(ORIGINAL, false);
-  expect(await seats.answering("a")).toBeUndefined();
+  expect(await clones.liveSession("a")).toBeUndefined();
+  setActive(ORIGINAL);
+  expect(await clones.liveSession("a")).toEqual({ at: ORIGINAL });
+  setActive(ORIGINAL, false);
+  expect(await clones.liveSession("a")).toBeUndefined();
 });
 
 test("a copy is refused while the original answers, and asks it only once however often it comes back", async () => {
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   expect(await claim(COPY)).toBe("copy");
   const sinceMs = clock.wallMs();
   for (let i = 0; i < 100; i++) {
     clock.pass(1_000);
     expect(await claim(COPY)).toBe("copy");
   }
-  expect(questions).toBe(1);
-  expect(seats.copiesOf("a")).toEqual([{ address: COPY, sinceMs }]);
+  expect(probes).toBe(1);
+  expect(clones.copiesOf("a")).toEqual([{ address: COPY, sinceMs }]);
 });
 
 test("the original's place is kept while it reboots, and free for the copy once it stays away", async () => {
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
-  seats.vacated("a");
-  for (let passedMs = 0; passedMs < SEAT_KEPT_MS - 10_000; passedMs += 10_000) {
+  clones.vacated("a");
+  for (let passedMs = 0; passedMs < RESERVATION_MS - 10_000; passedMs += 10_000) {
     clock.pass(10_000);
     expect(await claim(COPY)).toBe("copy");
   }
@@ -100,36 +100,39 @@ test("the original's place is kept while it reboots, and free for the copy once 
 });
 
 test("after a restart of the server the copy may be first: the machine at the stored address takes the seat back", async () => {
-  sit(COPY);
+  setActive(COPY);
   expect(await claim(ORIGINAL)).toBe("seated");
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   expect(await claim(COPY)).toBe("copy");
-  expect(questions).toBe(1);
+  expect(probes).toBe(1);
 });
 
 test("a machine that joined anew with a token for this host is no copy", async () => {
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
-  seats.vacated("a");
-  seats.forget("a");
+  clones.vacated("a");
+  clones.forget("a");
   expect(await claim(COPY)).toBe("seated");
 });
 
 test("claims of one host are decided one after the other, a bounded number waits, and a known copy delays nobody", async () => {
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   await claim(COPY);
-  const answers: ((isThere: boolean) => void)[] = [];
-  holder = { ...at(ORIGINAL), answers: () => new Promise((resolve) => answers.push(resolve)) };
+  const pendingProbes: ((isThere: boolean) => void)[] = [];
+  holder = {
+    ...at(ORIGINAL),
+    isAlive: () => new Promise((resolve) => pendingProbes.push(resolve)),
+  };
   const verdicts: string[] = [];
   for (const from of ["10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.7", COPY])
-    seats.claim(at(from), (verdict) => {
+    clones.claim(at(from), (verdict) => {
       verdicts.push(`${from} ${verdict}`);
-      if (verdict === "seated") sit(from);
+      if (verdict === "seated") setActive(from);
     });
   expect(verdicts).toEqual(["10.0.0.7 busy", `${COPY} copy`]);
-  while (answers.length === 0) await Promise.resolve();
-  answers[0]?.(false);
+  while (pendingProbes.length === 0) await Promise.resolve();
+  pendingProbes[0]?.(false);
   while (verdicts.length < 6) await Promise.resolve();
   expect(verdicts.slice(2)).toEqual([
     "10.0.0.3 seated",
@@ -140,23 +143,23 @@ test("claims of one host are decided one after the other, a bounded number waits
 });
 
 test("copies at ever new addresses do not take memory without end", async () => {
-  sit(ORIGINAL);
+  setActive(ORIGINAL);
   for (let i = 2; i < 100; i++) await claim(`10.0.1.${i}`);
-  expect(seats.copiesOf("a").map(({ address }) => address)).toEqual([
+  expect(clones.copiesOf("a").map(({ address }) => address)).toEqual([
     "10.0.1.96",
     "10.0.1.97",
     "10.0.1.98",
     "10.0.1.99",
   ]);
-  clock.pass(SEAT_KEPT_MS + 1);
-  expect(seats.copiesOf("a")).toEqual([]);
+  clock.pass(RESERVATION_MS + 1);
+  expect(clones.copiesOf("a")).toEqual([]);
 });
 
 test("a machine that the gossip pool has lost as well is waited for less long", async () => {
-  sit(ORIGINAL, false);
+  setActive(ORIGINAL, false);
   await claim(COPY);
-  const before = patienceMs;
+  const before = timeoutMs;
   isSilent = true;
   await claim(COPY);
-  expect([patienceMs < before, patienceMs]).toEqual([true, SILENCE_WHEN_LOST_MAX_MS]);
+  expect([timeoutMs < before, timeoutMs]).toEqual([true, SILENCE_WHEN_LOST_MAX_MS]);
 });

@@ -18,27 +18,27 @@ export const SILENCE_MAX_MS = 5_000;
  *  that is the agent itself, which lost its connection. */
 export const SILENCE_WHEN_LOST_MAX_MS = 2_000;
 /** How long a host that went away keeps its place against copies: long enough to reboot. */
-export const SEAT_KEPT_MS = 600_000;
+export const RESERVATION_MS = 600_000;
 /** Sessions of one host that wait for a decision; one more is sent away. */
 const CLAIMS_MAX = 4;
 /** Copies of one host that are remembered: the latest. */
 const COPIES_MAX = 4;
 
-export interface Claimant {
+export interface Candidate {
   readonly host: string;
   /** Undefined: loopback. */
   readonly remoteAddress: string | undefined;
   /** Addresses that the machine says it has. */
   readonly ownAddresses?: readonly string[] | undefined;
 }
-export interface Holder extends Claimant {
+export interface Holder extends Candidate {
   /** As SessionSocket.answers. */
-  answers(silenceMaxMs: number): Promise<boolean>;
+  isAlive(silenceMaxMs: number): Promise<boolean>;
 }
 /** `busy`: too many wait already. */
 export type Verdict = "seated" | "copy" | "busy";
 
-export interface SeatsDeps {
+export interface CloneDetectorDeps {
   readonly clock: Clock;
   readonly log: Log;
   holderOf(host: string): Holder | undefined;
@@ -60,37 +60,37 @@ interface Copies {
   vacantSinceMs: number | undefined;
 }
 
-export class Seats {
-  readonly #deps: SeatsDeps;
+export class CloneDetector {
+  readonly #deps: CloneDetectorDeps;
   /** Hosts that have copies. */
   readonly #records = new Map<string, Copies>();
-  readonly #turns = new Map<string, { count: number; last: Promise<void> }>();
+  readonly #claimQueues = new Map<string, { count: number; last: Promise<void> }>();
 
-  constructor(deps: SeatsDeps) {
+  constructor(deps: CloneDetectorDeps) {
     this.#deps = deps;
   }
 
   /** Calls `decide` once: now if nobody has to be asked. One claim of a host after the other. */
-  claim(who: Claimant, decide: (verdict: Verdict) => void): void {
-    const { host } = who;
-    const turn = this.#turns.get(host) ?? { count: 0, last: Promise.resolve() };
+  claim(candidate: Candidate, decide: (verdict: Verdict) => void): void {
+    const { host } = candidate;
+    const queue = this.#claimQueues.get(host) ?? { count: 0, last: Promise.resolve() };
     // A known copy never keeps the host itself waiting.
-    if (turn.count === 0 || this.isCopy(who)) {
-      const now = this.#atOnce(who);
+    if (queue.count === 0 || this.isCopy(candidate)) {
+      const now = this.#decideWithoutProbe(candidate);
       if (now !== undefined) {
         decide(now);
         return;
       }
     }
-    if (turn.count >= CLAIMS_MAX) {
+    if (queue.count >= CLAIMS_MAX) {
       decide("busy");
       return;
     }
-    this.#turns.set(host, turn);
-    turn.count++;
-    turn.last = turn.last.then(async () => {
-      decide(await this.#ask(who));
-      if (--turn.count === 0) this.#turns.delete(host);
+    this.#claimQueues.set(host, queue);
+    queue.count++;
+    queue.last = queue.last.then(async () => {
+      decide(await this.#probeAndDecide(candidate));
+      if (--queue.count === 0) this.#claimQueues.delete(host);
     });
   }
 
@@ -109,7 +109,7 @@ export class Seats {
   copiesOf(host: string): readonly SeenAt[] {
     const record = this.#records.get(host);
     if (record === undefined) return [];
-    const overdueMs = this.#deps.clock.nowMs() - SEAT_KEPT_MS;
+    const overdueMs = this.#deps.clock.nowMs() - RESERVATION_MS;
     for (const [address, { lastMs }] of record.copies)
       if (lastMs < overdueMs) record.copies.delete(address);
     if (record.copies.size === 0) this.#records.delete(host);
@@ -117,45 +117,47 @@ export class Seats {
   }
 
   /** Whether a machine at this address is refused as a copy now. */
-  isCopy({ host, remoteAddress }: Claimant): boolean {
+  isCopy({ host, remoteAddress }: Candidate): boolean {
     const record = this.#records.get(host);
     if (record === undefined || remoteAddress === undefined) return false;
-    if (this.#isAtHome({ host, remoteAddress })) return false;
+    if (this.#isAtStoredAddress({ host, remoteAddress })) return false;
     const holder = this.#deps.holderOf(host);
     const nowMs = this.#deps.clock.nowMs();
     const isOfHolder = holder?.ownAddresses?.includes(remoteAddress) === true;
     // A running copy calls every 10 s. The addresses of one that is gone may pass to the original.
     const isThere = ({ address, alsoAt, lastMs }: Refused): boolean =>
-      nowMs - lastMs <= SEAT_KEPT_MS &&
+      nowMs - lastMs <= RESERVATION_MS &&
       (address === remoteAddress || (alsoAt.includes(remoteAddress) && !isOfHolder));
     if (![...record.copies.values()].some(isThere)) return false;
     if (holder !== undefined) return holder.remoteAddress !== remoteAddress;
     const { vacantSinceMs } = record;
-    return vacantSinceMs !== undefined && nowMs - vacantSinceMs < SEAT_KEPT_MS;
+    return vacantSinceMs !== undefined && nowMs - vacantSinceMs < RESERVATION_MS;
   }
 
   /** The session that speaks for the host at this server. */
-  holderOf(host: string): Claimant | undefined {
+  holderOf(host: string): Candidate | undefined {
     return this.#deps.holderOf(host);
   }
 
   /** Where the host's session comes from, if not from where `who` does. */
-  servesElsewhere(who: Claimant): string | undefined {
-    const holder = this.#deps.holderOf(who.host);
-    const isHere = holder === undefined || holder.remoteAddress === who.remoteAddress;
+  servesElsewhere(candidate: Candidate): string | undefined {
+    const holder = this.#deps.holderOf(candidate.host);
+    const isHere = holder === undefined || holder.remoteAddress === candidate.remoteAddress;
     if (!isHere) return holder.remoteAddress ?? "the config server's own machine";
-    return this.isCopy(who) ? (this.#deps.addressOf(who.host) ?? "another machine") : undefined;
+    return this.isCopy(candidate)
+      ? (this.#deps.addressOf(candidate.host) ?? "another machine")
+      : undefined;
   }
 
   /** Where the host's session comes from, if it is alive. */
-  async answering(host: string): Promise<{ readonly at: string | undefined } | undefined> {
+  async liveSession(host: string): Promise<{ readonly at: string | undefined } | undefined> {
     const holder = this.#deps.holderOf(host);
-    const isAlive = holder !== undefined && (await holder.answers(SILENCE_WHEN_LOST_MAX_MS));
+    const isAlive = holder !== undefined && (await holder.isAlive(SILENCE_WHEN_LOST_MAX_MS));
     return isAlive ? { at: holder.remoteAddress } : undefined;
   }
 
   /** The machine `first` has the seat, here or at another server. Undefined: it is away, and keeps its seat. */
-  refuse(copy: Claimant, first: Omit<Claimant, "host"> | undefined): void {
+  refuse(copy: Candidate, first: Omit<Candidate, "host"> | undefined): void {
     const { host, remoteAddress, ownAddresses = [] } = copy;
     if (remoteAddress === undefined) return;
     const { clock, log } = this.#deps;
@@ -184,33 +186,34 @@ export class Seats {
     record.copies.set(remoteAddress, { ...seen, alsoAt: alsoAt ?? before?.alsoAt ?? [] });
   }
 
-  #atOnce(who: Claimant): Verdict | undefined {
-    const holder = this.#deps.holderOf(who.host);
-    if (this.isCopy(who)) {
-      this.refuse(who, holder);
+  #decideWithoutProbe(candidate: Candidate): Verdict | undefined {
+    const holder = this.#deps.holderOf(candidate.host);
+    if (this.isCopy(candidate)) {
+      this.refuse(candidate, holder);
       return "copy";
     }
     return holder === undefined ? "seated" : undefined;
   }
 
-  async #ask(who: Claimant): Promise<Verdict> {
-    const now = this.#atOnce(who);
+  async #probeAndDecide(candidate: Candidate): Promise<Verdict> {
+    const now = this.#decideWithoutProbe(candidate);
     if (now !== undefined) return now;
-    const holder = this.#deps.holderOf(who.host);
+    const holder = this.#deps.holderOf(candidate.host);
     if (holder === undefined) return "seated";
     const isLost =
-      holder.remoteAddress === who.remoteAddress || this.#deps.isSilent?.(who.host) === true;
+      holder.remoteAddress === candidate.remoteAddress ||
+      this.#deps.isSilent?.(candidate.host) === true;
     const silenceMaxMs = isLost ? SILENCE_WHEN_LOST_MAX_MS : SILENCE_MAX_MS;
-    if (!(await holder.answers(silenceMaxMs))) return "seated";
-    if (this.#isAtHome(who) && !this.#isAtHome(holder)) {
-      this.refuse(holder, who);
+    if (!(await holder.isAlive(silenceMaxMs))) return "seated";
+    if (this.#isAtStoredAddress(candidate) && !this.#isAtStoredAddress(holder)) {
+      this.refuse(holder, candidate);
       return "seated";
     }
-    this.refuse(who, holder);
+    this.refuse(candidate, holder);
     return "copy";
   }
 
-  #isAtHome({ host, remoteAddress }: Claimant): boolean {
+  #isAtStoredAddress({ host, remoteAddress }: Candidate): boolean {
     return remoteAddress !== undefined && this.#deps.addressOf(host) === remoteAddress;
   }
 }

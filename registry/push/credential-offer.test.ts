@@ -6,11 +6,11 @@ const needed = (name: string, part: NeededSecret["part"]): NeededSecret => ({
   secret: { name: `credential/${name}`, sealed: name },
   part,
 });
-const KEPT: Readonly<Record<string, object>> = {
+const STORED: Readonly<Record<string, object>> = {
   shop: { pair: "key and chain", authorities: "roots" },
   plain: { pair: "key and chain" },
 };
-const open = ({ sealed }: { readonly sealed: string }) => JSON.stringify(KEPT[sealed]);
+const open = ({ sealed }: { readonly sealed: string }) => JSON.stringify(STORED[sealed]);
 const given = (offer: CredentialOffer, ...secrets: readonly NeededSecret[]) =>
   offer.due(secrets, open).flatMap((one) => (one.type === "credentials" ? one.credentials : []));
 

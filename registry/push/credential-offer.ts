@@ -1,5 +1,5 @@
 // What one agent was sent of the credentials that its host needs, so that it is sent again only when they change.
-import type { GivenChallenge, GivenCredential } from "../../agent/api/session/credentials.ts";
+import type { AcmeChallenge, HostCredential } from "../../agent/api/session/credentials.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import {
   type CredentialPart,
@@ -25,8 +25,8 @@ export class CredentialOffer {
     const now = secrets.length === 0 ? "" : sha256Hex(JSON.stringify(secrets));
     if (now === this.#sent) return [];
     this.#sent = now;
-    const given: GivenCredential[] = [];
-    const challenges: GivenChallenge[] = [];
+    const given: HostCredential[] = [];
+    const challenges: AcmeChallenge[] = [];
     for (const { secret, part } of secrets) {
       const text = open(secret);
       const [name, token] = [credentialOf(secret.name), tokenOf(secret.name)];
@@ -39,18 +39,18 @@ export class CredentialOffer {
 }
 
 /** Nothing, where the secret lacks what is needed. */
-function neededOf(name: string, text: string, part: CredentialPart): GivenCredential[] {
-  const kept = JSON.parse(text) as Omit<GivenCredential, "name">;
-  const pair = part === "all" ? kept.pair : undefined;
-  const { authorities } = kept;
+function neededOf(name: string, text: string, part: CredentialPart): HostCredential[] {
+  const stored = JSON.parse(text) as Omit<HostCredential, "name">;
+  const pair = part === "all" ? stored.pair : undefined;
+  const { authorities } = stored;
   return pair === undefined && authorities === undefined ? [] : [{ name, pair, authorities }];
 }
 
 function messagesOf(
-  given: readonly GivenCredential[],
-  challenges: readonly GivenChallenge[],
+  given: readonly HostCredential[],
+  challenges: readonly AcmeChallenge[],
 ): ServerMessage[] {
-  const parts: GivenCredential[][] = [[]];
+  const parts: HostCredential[][] = [[]];
   let chars = 0;
   for (const one of given) {
     const more = (one.pair?.length ?? 0) + (one.authorities?.length ?? 0);

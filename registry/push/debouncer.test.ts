@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { Pacer } from "./debouncer.ts";
+import { Debouncer } from "./debouncer.ts";
 
 test("a lone request runs at once, and endless requests run once after each pause", () => {
   const clock = new VirtualClock();
@@ -10,9 +10,9 @@ test("a lone request runs at once, and endless requests run once after each paus
     runs.push(clock.nowMs() - startMs);
     return 250;
   };
-  const pacer = new Pacer(run, { clock, timers: clock });
+  const debouncer = new Debouncer(run, { clock, timers: clock });
   for (let i = 0; i < 100; i++) {
-    pacer.request();
+    debouncer.request();
     clock.pass(10);
   }
   expect(runs).toEqual([0, 250, 500, 750, 1_000]);

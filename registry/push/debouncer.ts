@@ -2,7 +2,7 @@
 // The pause counts from the last run, never from the last request, so endless churn cannot postpone the work.
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 
-export class Pacer {
+export class Debouncer {
   readonly #run: () => number;
   readonly #deps: { readonly clock: Clock; readonly timers: Timers };
   #freeAtMs = Number.NEGATIVE_INFINITY;

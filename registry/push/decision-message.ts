@@ -2,11 +2,11 @@
 import * as z from "zod";
 import {
   CHANGES_MAX,
+  LISTED_ALTERNATIVES_MAX,
+  LISTED_PATTERNS_MAX,
+  LISTED_POLICIES_MAX,
+  LISTED_RULES_MAX,
   type PolicyChange,
-  SHOWN_ALTERNATIVES_MAX,
-  SHOWN_PATTERNS_MAX,
-  SHOWN_POLICIES_MAX,
-  SHOWN_RULES_MAX,
 } from "../../agent/api/session/explain.ts";
 
 const NOTES_MAX = 64;
@@ -20,13 +20,13 @@ const count = z.int().nonnegative();
 
 const clause = z.strictObject({
   path: name,
-  has: z.array(text).max(SHOWN_PATTERNS_MAX),
+  has: z.array(text).max(LISTED_PATTERNS_MAX),
   omitted: count,
   asked: text,
 });
 
 /** Alternatives of operations, and conditions behind them. */
-const CLAUSES_MAX = SHOWN_ALTERNATIVES_MAX;
+const CLAUSES_MAX = LISTED_ALTERNATIVES_MAX;
 const rule = z.strictObject({
   path: name,
   outcome: z.enum(["match", "no_match", "unknown"]),
@@ -38,7 +38,7 @@ const step = z.strictObject({
   name: name.optional(),
   says: name,
   outcome: z.enum(["passes", "allows", "refuses", "no_match", "counts", "unknown"]),
-  rules: z.array(rule).max(SHOWN_RULES_MAX),
+  rules: z.array(rule).max(LISTED_RULES_MAX),
   rulesOmitted: count,
 });
 
@@ -65,7 +65,7 @@ const explanation = z.strictObject({
     request: z.strictObject(request).optional(),
   }),
   // PeerAuthentication, policies, limits.
-  steps: z.array(step).max(1 + 2 * SHOWN_POLICIES_MAX),
+  steps: z.array(step).max(1 + 2 * LISTED_POLICIES_MAX),
   admit: changes,
   notes: z.array(text).max(NOTES_MAX),
 });
@@ -103,7 +103,7 @@ export const decisionRecord = z.strictObject({
     .optional(),
 });
 
-export const decisionAnswer = z.strictObject({
+export const decisionResult = z.strictObject({
   host: name,
   record: decisionRecord,
   reason: text,
@@ -115,7 +115,7 @@ export const decisionAnswer = z.strictObject({
 export const decisionReply = z.strictObject({
   type: z.literal("decision"),
   turn: count,
-  answer: decisionAnswer.optional(),
+  answer: decisionResult.optional(),
   /** Why there is none, with what to do. */
   error: text.optional(),
 });

@@ -1,9 +1,9 @@
 // The form of an agent's word on traffic: every text, list and number bounded, nothing unknown.
 import * as z from "zod";
 import {
-  ANSWERS_PER_EDGE_MAX,
   EDGES_FORMAT,
   EDGES_PER_REPORT_MAX,
+  FAILURES_PER_EDGE_MAX,
   HISTOGRAM_BOUNDS,
 } from "../../agent/api/session/edges.ts";
 
@@ -40,7 +40,7 @@ export const edgeSample = z.strictObject({
         count,
       }),
     )
-    .max(ANSWERS_PER_EDGE_MAX),
+    .max(FAILURES_PER_EDGE_MAX),
   latencies: z
     .array(z.tuple([z.int().min(0).max(HISTOGRAM_BOUNDS.length), count]))
     .max(HISTOGRAM_BOUNDS.length + 1),

@@ -28,19 +28,19 @@ beforeEach(() => {
 
 /** What an agent is told of the pool. */
 function session(name: string, speaks: readonly string[] | undefined) {
-  const told: ServerMessage[] = [];
+  const sent: ServerMessage[] = [];
   const socket = {
     send: (text: string) => {
-      told.push(JSON.parse(text) as ServerMessage);
+      sent.push(JSON.parse(text) as ServerMessage);
       return Promise.resolve();
     },
     close: () => undefined,
-    answers: () => Promise.resolve(false),
+    isAlive: () => Promise.resolve(false),
   };
-  const who = { host: name, remoteAddress: undefined, localAddress: "10.0.0.9" };
+  const client = { host: name, remoteAddress: undefined, localAddress: "10.0.0.9" };
   const hello = { type: "hello", agentVersion: "1", host: name, runs: [], epoch: 0, version: 0 };
-  hub.connect(who, socket)?.receive(JSON.stringify({ ...hello, units: [], speaks }));
-  return told;
+  hub.connect(client, socket)?.receive(JSON.stringify({ ...hello, units: [], speaks }));
+  return sent;
 }
 
 test("an agent is told of all hosts but itself and those without an address, and of the server where it reached it", () => {
@@ -70,26 +70,26 @@ test("who does not speak it is told nothing, and before there are keys nobody is
 });
 
 test("new keys and new hosts are told soon, several changes as one, and what did not change not at all", () => {
-  const told = session("a", [SPEAKS_GOSSIP]);
+  const sent = session("a", [SPEAKS_GOSSIP]);
   clock.pass(COALESCE_MS * 2);
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.3")]);
   clock.pass(COALESCE_MS * 2);
-  expect(told.at(-1)).toMatchObject({ gossip: { members: [peer("b", "10.0.0.3")] } });
-  const before = told.length;
+  expect(sent.at(-1)).toMatchObject({ gossip: { members: [peer("b", "10.0.0.3")] } });
+  const before = sent.length;
   hub.gossip.setKeys(["k1", "k2"]);
   hub.gossip.setKeys(["k2", "k1"]);
   clock.pass(COALESCE_MS * 2);
-  expect(told.at(-1)).toMatchObject({ gossip: { keys: ["k2", "k1"] } });
-  const after = told.length;
+  expect(sent.at(-1)).toMatchObject({ gossip: { keys: ["k2", "k1"] } });
+  const after = sent.length;
   expect(after - before).toBeLessThanOrEqual(2);
   hub.gossip.setKeys(["k2", "k1"]);
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.3")]);
   clock.pass(COALESCE_MS * 2);
-  expect(told.length).toBe(after);
+  expect(sent.length).toBe(after);
 });
 
 test("a host is told of members that it reaches directly, and anew when networks change", () => {
-  const placed = (on: string, network: string) => ({
+  const inNetwork = (on: string, network: string) => ({
     revision: 1,
     document: {
       ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
@@ -97,14 +97,14 @@ test("a host is told of members that it reaches directly, and anew when networks
       spec: { hosts: [on], serviceAccount: "web", process: { uid: 1 } },
     },
   });
-  const resources = [placed("a", "south"), placed("b", "north")];
+  const resources = [inNetwork("a", "south"), inNetwork("b", "north")];
   const gateway = { network: "north", host: "b", address: "10.0.0.2", port: 15_443, services: [] };
   const hosts = [host("a", "10.0.0.1"), host("b", "10.0.0.2"), host("c", "10.0.0.3")];
-  const told = session("a", [SPEAKS_GOSSIP]);
+  const sent = session("a", [SPEAKS_GOSSIP]);
   const membersNow = (networks: HostNetworks) => {
     hub.gossip.setHosts(hosts, networks);
     clock.pass(COALESCE_MS * 2);
-    return told.at(-1);
+    return sent.at(-1);
   };
   const [b, c] = [peer("b", "10.0.0.2"), peer("c", "10.0.0.3")];
   expect(membersNow(new HostNetworks({ resources }))).toMatchObject({

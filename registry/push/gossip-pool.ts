@@ -68,11 +68,11 @@ export class GossipPool {
   feedFor(
     host: string,
     serverAddress: string | undefined,
-    speaks: readonly string[],
+    features: readonly string[],
   ): MemberFeed | undefined {
-    const held = poolTagsIn(speaks);
-    if (held !== undefined) return this.#deltaFeed(host, serverAddress, held);
-    return speaks.includes(SPEAKS_GOSSIP) ? this.#wholeFeed(host, serverAddress) : undefined;
+    const agentTags = poolTagsIn(features);
+    if (agentTags !== undefined) return this.#deltaFeed(host, serverAddress, agentTags);
+    return features.includes(SPEAKS_GOSSIP) ? this.#wholeFeed(host, serverAddress) : undefined;
   }
 
   setKeys(keys: readonly string[]): void {
@@ -142,14 +142,14 @@ export class GossipPool {
   }
 
   #deltaFeed(host: string, serverAddress: string | undefined, first: PoolTags): MemberFeed {
-    let held = first;
+    let agentTags = first;
     return () => {
       if (this.#keys.length === 0) return undefined;
       const [list, access] = [this.#listFor(host), this.#accessAt(serverAddress)];
-      if (list.tag === held.list && access.tag === held.access) return undefined;
-      const change = this.#lists.change(held.list, list);
-      const hasAccess = change.from !== undefined && access.tag === held.access;
-      held = { list: list.tag, access: access.tag };
+      if (list.tag === agentTags.list && access.tag === agentTags.access) return undefined;
+      const change = this.#lists.change(agentTags.list, list);
+      const hasAccess = change.from !== undefined && access.tag === agentTags.access;
+      agentTags = { list: list.tag, access: access.tag };
       return { type: "members", ...change, ...(hasAccess ? {} : { access }) };
     };
   }

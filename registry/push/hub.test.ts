@@ -1,23 +1,23 @@
 import { beforeEach, expect, test } from "bun:test";
 import {
-  ANSWERS_PER_EDGE_MAX,
   EDGES_FORMAT,
   type EdgeReport,
+  FAILURES_PER_EDGE_MAX,
 } from "../../agent/api/session/edges.ts";
-import { COPY_CLOSE_CODE, type ServerMessage } from "../../agent/api/session/session.ts";
+import { CLONE_CLOSE_CODE, type ServerMessage } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { Publication, sha256Hex } from "../model/units.ts";
 import { NACK_REASONS_MAX } from "./agent-messages.ts";
 import {
+  ACK_TIMEOUT_MS,
   type AgentSession,
-  ANSWER_TIMEOUT_MS,
   CATCH_UP_MS,
   HELLO_TIMEOUT_MS,
 } from "./agent-session.ts";
 import { COALESCE_MS, HANDED_OVER_MS, Hub } from "./hub.ts";
-import { REST_MAX_MS } from "./push-throttle.ts";
+import { THROTTLE_MAX_MS } from "./push-throttle.ts";
 
 /** A socket that takes everything, or nothing until told. */
 class TestSocket {
@@ -42,7 +42,7 @@ class TestSocket {
   close(code: number, reason: string): void {
     this.closed = { code, reason };
   }
-  answers(): Promise<boolean> {
+  isAlive(): Promise<boolean> {
     return Promise.resolve(this.isThere);
   }
   get versions(): number[] {
@@ -80,12 +80,12 @@ const hello = (parts: object = {}) => {
   const fixed = { type: "hello", agentVersion: "1", host: "a", runs: ["k"] };
   session.receive(JSON.stringify({ ...fixed, ...none, ...parts }));
 };
-const answer = (type: "ack" | "nack", version: number, parts: object = {}) =>
+const reply = (type: "ack" | "nack", version: number, parts: object = {}) =>
   session.receive(JSON.stringify({ type, epoch: 1, version, ...parts }));
 
-const heard: [host: string, report: EdgeReport][] = [];
+const reports: [host: string, report: EdgeReport][] = [];
 beforeEach(() => {
-  heard.length = 0;
+  reports.length = 0;
   clock = new VirtualClock();
   const signer = {
     sign: (payload: string) => Promise.resolve({ payload, signature: "", certificates: [] }),
@@ -95,7 +95,7 @@ beforeEach(() => {
     clock,
     timers: clock,
     log: SILENT_LOG,
-    heard: (host, report) => heard.push([host, report]),
+    onEdgeReport: (host, report) => reports.push([host, report]),
   });
   socket = new TestSocket();
   session = connect("a", socket);
@@ -106,12 +106,12 @@ test("a change is pushed at once, and a burst within the next milliseconds as on
   hello();
   await settle();
   expect(socket.versions).toEqual([1]);
-  answer("ack", 1);
+  reply("ack", 1);
   clock.pass(COALESCE_MS);
   hub.publish(publication(2));
   await settle();
   expect(socket.versions).toEqual([1, 2]);
-  answer("ack", 2);
+  reply("ack", 2);
   for (let version = 3; version < 20; version++) hub.publish(publication(version));
   await settle();
   expect(socket.versions).toEqual([1, 2]);
@@ -130,7 +130,7 @@ test("an agent still busy with a version gets the newest when it answers, not th
   }
   await settle();
   expect(socket.versions).toEqual([1]);
-  answer("ack", 1);
+  reply("ack", 1);
   await settle();
   expect(socket.versions).toEqual([1, 5]);
 });
@@ -140,12 +140,12 @@ test("units go out once; after a refusal those of the refused version go out aga
   hello({ units: [sha256Hex("x")] });
   await settle();
   expect(socket.bodies).toEqual(["y"]);
-  answer("ack", 1);
+  reply("ack", 1);
   clock.pass(COALESCE_MS);
   hub.publish(publication(2, ["x", "y", "z"]));
   await settle();
   expect(socket.bodies).toEqual(["y", "z"]);
-  answer("nack", 2, { reasons: ["z is wrong"] });
+  reply("nack", 2, { reasons: ["z is wrong"] });
   clock.pass(COALESCE_MS);
   hub.publish(publication(3, ["x", "y", "z", "w"]));
   await settle();
@@ -156,12 +156,12 @@ test("the status tells what runs and why not more, also after the agent has gone
   hub.publish(publication(1));
   hello();
   await settle();
-  answer("ack", 1);
+  reply("ack", 1);
   clock.pass(COALESCE_MS);
   hub.publish(publication(2));
   await settle();
   const reasons = Array.from({ length: NACK_REASONS_MAX + 5 }, (_, i) => `reason ${i}`);
-  answer("nack", 2, { reasons });
+  reply("nack", 2, { reasons });
   const [status] = hub.statuses();
   expect(status).toMatchObject({ host: "a", isConnected: true, acked: { epoch: 1, version: 1 } });
   expect(status?.nack?.reasons).toHaveLength(NACK_REASONS_MAX + 1);
@@ -174,11 +174,11 @@ test("a refused version is no longer told once a later one is run", async () => 
   hub.publish(publication(1));
   hello();
   await settle();
-  answer("nack", 1, { reasons: ["no"] });
+  reply("nack", 1, { reasons: ["no"] });
   clock.pass(COALESCE_MS);
   hub.publish(publication(2));
   await settle();
-  answer("ack", 2);
+  reply("ack", 2);
   expect(hub.statuses()[0]?.nack).toBeUndefined();
 });
 
@@ -197,7 +197,7 @@ test("an agent that takes no bytes is dropped with a reason, and at most one mes
   hello();
   await settle();
   expect(socket.sent).toHaveLength(1);
-  clock.pass(ANSWER_TIMEOUT_MS);
+  clock.pass(ACK_TIMEOUT_MS);
   expect(socket.closed).toEqual({ code: 4408, reason: "no answer to a version in time" });
   socket.release();
   await settle();
@@ -212,7 +212,7 @@ test("an agent that never greets or never answers is dropped", async () => {
   hub.publish(publication(1));
   hello();
   await settle();
-  clock.pass(ANSWER_TIMEOUT_MS);
+  clock.pass(ACK_TIMEOUT_MS);
   expect(socket.closed).toMatchObject({ code: 4408 });
 });
 
@@ -221,16 +221,16 @@ test("nonsense, an answer to what was not sent and a second hello end the sessio
     () => session.receive("{"),
     () => session.receive(JSON.stringify({ type: "hello" })),
     () => session.receive(JSON.stringify({ type: "unknown" })),
-    () => answer("ack", 1),
+    () => reply("ack", 1),
     () => {
       hello();
       hello();
     },
   ];
-  for (const say of nonsense) {
+  for (const send of nonsense) {
     socket = new TestSocket();
     session = connect("a", socket);
-    say();
+    send();
     expect(socket.closed).toMatchObject({ code: 4400 });
   }
 });
@@ -259,8 +259,8 @@ test("a session that answers stays: the other machine is told of it, and is sent
   session = connect("a", copy);
   hello({ runs: [] });
   await settle();
-  expect(copy.closed?.code).toBe(COPY_CLOSE_CODE);
-  expect(hub.forms.without("k")).toEqual([]); // what the copy's agent can enforce decides nothing
+  expect(copy.closed?.code).toBe(CLONE_CLOSE_CODE);
+  expect(hub.capabilities.without("k")).toEqual([]); // what the copy's agent can enforce decides nothing
   expect(copy.versions).toEqual([]);
   expect([socket.closed, first.state]).toEqual([undefined, "awaiting"]);
   expect(hub.connectedHosts).toEqual(["a"]);
@@ -279,7 +279,7 @@ const edges = (parts: object = {}) =>
 test("what an agent tells of traffic is handed on under the host its certificate proved", () => {
   hello();
   session.receive(edges({ edges: [sample("web", "shop")] }));
-  expect(heard).toMatchObject([["a", { edges: [{ requests: 600 }] }]]);
+  expect(reports).toMatchObject([["a", { edges: [{ requests: 600 }] }]]);
   expect(socket.closed).toBeUndefined();
 });
 
@@ -294,7 +294,7 @@ test("traffic before hello, or beyond its bounds, ends the session", () => {
     {
       edges: [
         sample("web", "shop", {
-          answers: Array.from({ length: ANSWERS_PER_EDGE_MAX + 1 }, () => ({
+          answers: Array.from({ length: FAILURES_PER_EDGE_MAX + 1 }, () => ({
             status: 500,
             flags: "-",
             count: 1,
@@ -310,7 +310,7 @@ test("traffic before hello, or beyond its bounds, ends the session", () => {
     session.receive(edges(parts));
     expect(socket.closed?.code).toBe(4400);
   }
-  expect(heard).toEqual([]);
+  expect(reports).toEqual([]);
 });
 
 test("a host that was expelled and joined anew between two versions loses the session of the machine before it", () => {
@@ -382,10 +382,10 @@ test("an agent that keeps falling behind rests between versions, and then gets t
     await settle();
     hub.publish(publication(version + 1));
     clock.pass(2_000);
-    answer("ack", version);
+    reply("ack", version);
   }
   hub.publish(publication(5));
-  clock.pass(REST_MAX_MS - 1);
+  clock.pass(THROTTLE_MAX_MS - 1);
   await settle();
   expect(socket.versions).toEqual([1, 2, 3]);
   clock.pass(1);
@@ -400,6 +400,6 @@ test("a slow agent gets each change at once while it keeps up", async () => {
     await settle();
     expect(socket.versions.at(-1)).toBe(version);
     clock.pass(2_000);
-    answer("ack", version);
+    reply("ack", version);
   }
 });

@@ -4,20 +4,20 @@
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
-import type { Recall } from "../../agent/api/session/recordings.ts";
+import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
-import { copyReason } from "../../agent/api/session/session.ts";
+import { cloneReason } from "../../agent/api/session/session.ts";
 import {
   NOT_CONNECTED,
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/session/upgrades.ts";
-import type { Watch, WatchAnswer } from "../../agent/api/session/watches.ts";
+import type { Watch, WatchResult } from "../../agent/api/session/watches.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
+import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
-import { HostForms } from "../model/host-capabilities.ts";
+import { HostCapabilities } from "../model/host-capabilities.ts";
 import type { Publication } from "../model/units.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import {
@@ -28,8 +28,8 @@ import {
   type SessionSocket,
 } from "./agent-session.ts";
 import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
-import { type Claimant, Seats, type Verdict } from "./clone-detector.ts";
-import { Pacer } from "./debouncer.ts";
+import { type Candidate, CloneDetector, type Verdict } from "./clone-detector.ts";
+import { Debouncer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
 import type { DecisionFound } from "./pending-requests.ts";
 
@@ -42,7 +42,7 @@ export const FLAT_GATHER_MAX_MS = 2_000;
 /** The pause for each session that a push looks at, each version that it sends, and each hash in a flat manifest. */
 const PAUSE_MS = { session: 0.05, version: 0.2, hash: 0.001 };
 /** How often a host may say that it can enforce what no other host has said: then all policies are looked at. An upgrade does so once. */
-const NEW_FORMS: Budget = { burst: 8, regainMs: 60_000 };
+const NEW_CAPABILITIES: Budget = { burst: 8, refillMs: 60_000 };
 /** A server refuses an agent for this long after it has handed it over. A busy other server must not send it back here. */
 export const HANDED_OVER_MS = 10_000;
 /** Connected agents; one more is refused. */
@@ -61,8 +61,8 @@ export interface AgentStatus {
 
 export interface HubDeps {
   /** An agent told of traffic, by the certificate's host; undefined: nobody listens. */
-  readonly heard?: (host: string, report: EdgeReport) => void;
-  readonly heardRollouts?: (host: string, report: RolloutReport) => void;
+  readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
+  readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   /** As SeatsDeps has it. */
   readonly isSilent?: (host: string) => boolean;
   /** Undefined: no agent is sent any. */
@@ -76,12 +76,12 @@ export interface HubDeps {
 
 export class Hub {
   readonly gossip: GossipPool;
-  readonly forms = new HostForms();
-  readonly seats: Seats;
+  readonly capabilities = new HostCapabilities();
+  readonly cloneDetector: CloneDetector;
   /** A session speaks for its host from now on. */
-  onSeated: ((session: AgentSession) => void) | undefined;
+  onActivated: ((session: AgentSession) => void) | undefined;
   readonly #deps: HubDeps;
-  readonly #newForms: Budgets;
+  readonly #newCapabilities: KeyedRateLimiter;
   /** Those that speak for their host. */
   readonly #sessions = new Map<string, AgentSession>();
   /** Those that do not yet, the oldest first. */
@@ -94,17 +94,17 @@ export class Hub {
   #servers: ServerList | undefined;
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
-  readonly #pushes: Pacer;
-  readonly #flatPushes: Pacer;
+  readonly #pushes: Debouncer;
+  readonly #flatPushes: Debouncer;
 
   constructor(deps: HubDeps) {
     this.#deps = deps;
     this.#batchSigner = new BatchSigner(deps);
-    this.#pushes = new Pacer(() => this.#push(false), deps);
-    this.#flatPushes = new Pacer(() => this.#push(true), deps);
-    this.#newForms = new Budgets(NEW_FORMS, deps.clock);
+    this.#pushes = new Debouncer(() => this.#push(false), deps);
+    this.#flatPushes = new Debouncer(() => this.#push(true), deps);
+    this.#newCapabilities = new KeyedRateLimiter(NEW_CAPABILITIES, deps.clock);
     this.gossip = new GossipPool({ ...deps, onChange: () => this.#flushSoon() });
-    this.seats = new Seats({
+    this.cloneDetector = new CloneDetector({
       ...deps,
       holderOf: (host) => this.#sessions.get(host),
       addressOf: (host) => this.#hosts.get(host)?.addresses[0],
@@ -116,9 +116,9 @@ export class Hub {
   }
 
   /** One session per host; clone-detector.ts decides whose. Undefined: the hub is full. */
-  connect(who: AgentPeer, socket: SessionSocket): AgentSession | undefined {
+  connect(peer: AgentPeer, socket: SessionSocket): AgentSession | undefined {
     if (this.#sessions.size + this.#waiting.size >= SESSIONS_MAX) return undefined;
-    const session: AgentSession = new AgentSession(who, {
+    const session: AgentSession = new AgentSession(peer, {
       ...this.#deps,
       socket,
       gossip: this.gossip,
@@ -128,10 +128,15 @@ export class Hub {
       mayLag: () => this.hasPeers,
       recordOf: (host) => this.#hosts.get(host),
       isOfferDue: (isFlat) => (isFlat ? this.#flatPushes : this.#pushes).isPending,
-      canEnforce: (runs) =>
-        this.forms.hear(who.host, runs, () => this.#newForms.take(who.host) === 0),
-      claim: (claiming) => this.seats.claim(claiming, (verdict) => this.#decide(claiming, verdict)),
-      changed: (changed) => this.#note(changed),
+      recordCapabilities: (capabilities) =>
+        this.capabilities.record(
+          peer.host,
+          capabilities,
+          () => this.#newCapabilities.take(peer.host) === 0,
+        ),
+      claim: (claiming) =>
+        this.cloneDetector.claim(claiming, (verdict) => this.#decide(claiming, verdict)),
+      changed: (changed) => this.#onSessionChanged(changed),
     });
     this.#waiting.add(session);
     return session;
@@ -140,14 +145,14 @@ export class Hub {
   #decide(session: AgentSession, verdict: Verdict): void {
     const before = this.#sessions.get(session.host);
     const first = before?.remoteAddress ?? this.#hosts.get(session.host)?.addresses[0];
-    if (verdict === "copy") session.close(CLOSE.copy, copyReason(first ?? "another address"));
+    if (verdict === "copy") session.close(CLOSE.copy, cloneReason(first ?? "another address"));
     else if (verdict === "busy") session.close(1013, "several sessions of this host wait already");
     if (!this.#waiting.delete(session)) return; // it has gone meanwhile
     this.#sessions.set(session.host, session);
     before?.close(CLOSE.replaced, "replaced by a newer session of this host");
     session.admit();
     session.offerServers(this.#servers);
-    this.onSeated?.(session);
+    this.onActivated?.(session);
   }
 
   /** Hosts of the newest version whose membership `next` ends. */
@@ -214,19 +219,19 @@ export class Hub {
   }
 
   /** Sessions that speak for their host. */
-  get seated(): Iterable<AgentSession> {
+  get activeSessions(): Iterable<AgentSession> {
     return this.#sessions.values();
   }
 
   /** Its session turned out to be of a copy: another server has the host's own, from that address. */
-  refuse({ host, remoteAddress }: Claimant, first: string): void {
+  refuse({ host, remoteAddress }: Candidate, first: string): void {
     const session = this.#sessions.get(host);
     if (session === undefined || session.remoteAddress !== remoteAddress) return;
-    this.seats.refuse(session, {
+    this.cloneDetector.refuse(session, {
       remoteAddress: first,
       ownAddresses: this.recordOf(host)?.addresses,
     });
-    session.close(CLOSE.copy, copyReason(first));
+    session.close(CLOSE.copy, cloneReason(first));
   }
 
   /** A member no more, whichever server was told so. */
@@ -235,8 +240,8 @@ export class Hub {
     this.#sessions.delete(host);
     this.#statuses.delete(host);
     this.#certificateExpiries.delete(host);
-    this.forms.forget(host);
-    this.seats.forget(host);
+    this.capabilities.forget(host);
+    this.cloneDetector.forget(host);
     for (const session of sessions) session?.close(closeCode, "this host is not a member any more");
   }
 
@@ -247,12 +252,12 @@ export class Hub {
 
   /** `APIVERSION/KIND` -> connected hosts whose agent says that it cannot run it. */
   hostsThatCannotRun(kind: string): string[] {
-    return this.#greeted(this.forms.without(kind));
+    return this.#greeted(this.capabilities.without(kind));
   }
 
   /** Paths of the document -> connected hosts that run its kind and cannot enforce that part. */
   hostsThatCannotEnforce(document: ResourceDocument): [path: string, hosts: string[]][] {
-    return [...this.forms.unableTo(document)]
+    return [...this.capabilities.unableTo(document)]
       .map(([path, hosts]): [string, string[]] => [path, this.#greeted(hosts)])
       .filter(([, hosts]) => hosts.length > 0);
   }
@@ -283,7 +288,10 @@ export class Hub {
   }
 
   /** Undefined: the host's agent has no session here. */
-  watch(host: string, watch: Watch | Recall): Promise<Result<WatchAnswer, string>> | undefined {
+  watch(
+    host: string,
+    watch: Watch | RecordingQuery,
+  ): Promise<Result<WatchResult, string>> | undefined {
     return this.#sessions.get(host)?.watch(watch);
   }
 
@@ -331,13 +339,13 @@ export class Hub {
     return Math.min(Math.max(COALESCE_MS, pauseMs), isFlat ? FLAT_GATHER_MAX_MS : GATHER_MAX_MS);
   }
 
-  #note(session: AgentSession): void {
+  #onSessionChanged(session: AgentSession): void {
     this.#waiting.delete(session);
     if (this.#sessions.get(session.host) !== session) return; // Another speaks for the host, or nobody yet.
     const isConnected = session.state !== "closed";
     if (!isConnected) {
       this.#sessions.delete(session.host);
-      this.seats.vacated(session.host);
+      this.cloneDetector.vacated(session.host);
     }
     const before = this.#statuses.get(session.host);
     const acked = session.acked ?? before?.acked;

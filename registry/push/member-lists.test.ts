@@ -122,7 +122,7 @@ test("a current agent gets nothing after its own restart and the server's, and n
   first.pool.setHosts(hostsUpTo(50));
   await agent.list.flush();
   const again = new Agent({ stateDir });
-  await again.list.recall();
+  await again.list.load();
   expect(again.connect(serverWith(hostsUpTo(50).reverse())).texts).toEqual([]);
   expect(again.entries).toEqual(agent.entries);
   const [text = ""] = again.connect(serverWith(hostsUpTo(50)), "10.9.9.2").texts;

@@ -14,7 +14,7 @@ export interface MemberList {
 /** The server takes one place. */
 export const POOLED_HOSTS_MAX = GOSSIP_MEMBERS_MAX - 1;
 /** An agent with an older list gets a whole one. A list costs 8 bytes a member, because lists share their strings. */
-const LISTS_KEPT = 64;
+const LISTS_CACHED = 64;
 
 /** 96 bits. */
 export const tagOf = (lines: readonly string[]): string =>
@@ -45,7 +45,7 @@ export class MemberLists {
     this.#lists.delete(list.tag);
     this.#lists.set(list.tag, list);
     for (const tag of this.#lists.keys()) {
-      if (this.#lists.size <= LISTS_KEPT) break;
+      if (this.#lists.size <= LISTS_CACHED) break;
       this.#lists.delete(tag);
     }
     return list;

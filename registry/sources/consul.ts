@@ -9,7 +9,7 @@ type Config = ConsulAccess & { readonly name: string; readonly namespace?: strin
 export const consulSource = ({ name, namespace, ...access }: Config, deps: SourceDeps): Source => ({
   name,
   type: "consul",
-  async follow(sink, signal) {
+  async run(sink, signal) {
     const consul = openConsulClient(access);
     const stop = discoverServices({
       ...deps,
@@ -22,7 +22,7 @@ export const consulSource = ({ name, namespace, ...access }: Config, deps: Sourc
         sink.changed(() => ({ services, tasks: [], notes: [] }));
         return Promise.resolve();
       },
-      onFailure: sink.away,
+      onFailure: sink.unavailable,
     });
     if (!signal.aborted) await new Promise((resolve) => signal.addEventListener("abort", resolve));
     stop();

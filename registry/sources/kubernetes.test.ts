@@ -31,14 +31,14 @@ const partOf = (services: object[], slices: object[]) =>
     slices.map((one) => endpointSlice.parse(one)),
     undefined,
   );
-const places = (...slices: object[]) =>
+const endpointsOf = (...slices: object[]) =>
   partOf([service("api")], slices).services[0]?.endpoints.map(
     ({ address, port }) => `${address}:${port}`,
   );
 
 test("each slice has its own target port, and a dual-stack pod counts once", () => {
   const slices = [slice(8080, [pod("10.1.0.1")]), slice(9090, [pod("10.1.0.2")]), slice(1, null)];
-  expect(places(...slices, slice(8080, [pod("fd00::1")], "IPv6"))).toEqual([
+  expect(endpointsOf(...slices, slice(8080, [pod("fd00::1")], "IPv6"))).toEqual([
     "10.1.0.1:8080",
     "10.1.0.2:9090",
   ]);
@@ -49,8 +49,8 @@ test("terminating pods get calls only while no pod is ready", () => {
     pod("10.1.0.2", { ready: false, serving: true }),
     pod("10.1.0.3", { ready: false }),
   ];
-  expect(places(slice(80, [pod("10.1.0.1"), ...others]))).toEqual(["10.1.0.1:80"]);
-  expect(places(slice(80, others))).toEqual(["10.1.0.2:80"]);
+  expect(endpointsOf(slice(80, [pod("10.1.0.1"), ...others]))).toEqual(["10.1.0.1:80"]);
+  expect(endpointsOf(slice(80, others))).toEqual(["10.1.0.2:80"]);
 });
 
 test("the API server's own Service, ExternalNames and SCTP are left out", () => {
@@ -63,11 +63,11 @@ test("the API server's own Service, ExternalNames and SCTP are left out", () => 
 });
 
 test("a watch resumes from its bookmark, and an expired one lists all pages anew", async () => {
-  const asked: string[] = [];
+  const requests: string[] = [];
   const line = (type: string, object: object) => `${JSON.stringify({ type, object })}\n`;
   const page = (items: object[], resourceVersion: string, next = "") =>
     JSON.stringify({ metadata: { resourceVersion, continue: next }, items });
-  const answers = [
+  const responses = [
     page([service("old")], "5"),
     line("ADDED", service("added")) + line("BOOKMARK", { metadata: { resourceVersion: "9" } }),
     line("ERROR", { kind: "Status", metadata: {}, code: 410 }),
@@ -77,9 +77,9 @@ test("a watch resumes from its bookmark, and an expired one lists all pages anew
   const server = createServer((request, response) => {
     const { pathname, searchParams: query } = new URL(request.url ?? "", "http://api");
     const isSlices = pathname.endsWith("endpointslices");
-    if (!isSlices) asked.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
-    const answer = isSlices ? (query.has("watch") ? undefined : page([], "1")) : answers.shift();
-    if (answer !== undefined) response.end(answer);
+    if (!isSlices) requests.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
+    const body = isSlices ? (query.has("watch") ? undefined : page([], "1")) : responses.shift();
+    if (body !== undefined) response.end(body);
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const directory = mkdtempSync(`${tmpdir()}/ironmesh-kubernetes-`);
@@ -100,14 +100,14 @@ test("a watch resumes from its bookmark, and an expired one lists all pages anew
         .join(),
     );
   const ended = source
-    .follow({ changed, away: () => undefined, stored: async () => nothing }, stop.signal)
+    .run({ changed, unavailable: () => undefined, stored: async () => nothing }, stop.signal)
     .catch(String);
-  await eventually("the watch after the second list", () => asked.length === 6);
+  await eventually("the watch after the second list", () => requests.length === 6);
   stop.abort();
   await ended;
   server.closeAllConnections();
   server.close();
   rmSync(directory, { recursive: true });
-  expect(asked).toEqual(["list ", "5", "9", "list ", "list more", "20"]);
+  expect(requests).toEqual(["list ", "5", "9", "list ", "list more", "20"]);
   expect(views).toEqual(["old", "added,old", "first,second"]);
 });

@@ -4,7 +4,7 @@ import * as z from "zod";
 import { endpointSlice, kubernetesService, partOfCluster } from "./kubernetes-services.ts";
 import {
   PlatformClient,
-  parseAnswer,
+  parseResponse,
   readCredential,
   SILENCE_DEFAULT_MS,
   unexpected,
@@ -46,7 +46,7 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
   return {
     name: config.name,
     type: "kubernetes",
-    async follow(sink, signal) {
+    async run(sink, signal) {
       const follow = <T>(api: string, plural: string, schema: z.ZodType<T>): Collection<T>[] =>
         config.namespaces.map((namespace) => {
           const url = new URL(`${api}/namespaces/${namespace}/${plural}`, config.address);
@@ -141,7 +141,7 @@ class Collection<T> {
     const silenceMs = () => WATCH_SECONDS * 1_000 + SILENCE_DEFAULT_MS;
     const { chunks } = await client.open(url, { signal, silenceMs });
     for await (const line of readLines(chunks, EVENT_BYTES_MAX)) {
-      const { type, object } = parseAnswer(url, line, event);
+      const { type, object } = parseResponse(url, line, event);
       if (type === "ERROR")
         throw new SourceFailure(
           `the watch of ${url.pathname} ended with status ${object.code}`,

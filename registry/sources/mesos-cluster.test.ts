@@ -28,9 +28,10 @@ function subscribe(
   principals?: string[],
 ) {
   const cluster = new MesosCluster({ namespace: "default", cgroupRoot: "mesos", principals });
-  const hear = (event: object) => cluster.apply(mesosEvent.parse(JSON.parse(wire("Event", event))));
-  hear(EVENTS.subscribed({ tasks, agents: [ONE, TWO], ...more }));
-  return { cluster, hear, part: (stored = NOTHING, nowMs = 0) => cluster.part(stored, nowMs) };
+  const receive = (event: object) =>
+    cluster.apply(mesosEvent.parse(JSON.parse(wire("Event", event))));
+  receive(EVENTS.subscribed({ tasks, agents: [ONE, TWO], ...more }));
+  return { cluster, receive, part: (stored = NOTHING, nowMs = 0) => cluster.part(stored, nowMs) };
 }
 const routes = ({ services }: Part): string[] =>
   services.flatMap(({ name, endpoints }) =>
@@ -129,19 +130,19 @@ test("a task cannot claim a port that it was not allocated, or a cgroup that is 
 
 test("the tasks of a pod have the cgroup of their executor, and a later status does not move it", () => {
   const containerId = { value: containerOf("inner"), parent: { value: containerOf("pod") } };
-  const { hear, part } = subscribe([{ ...API, containerId, state: "TASK_STARTING" }]);
-  hear(EVENTS.taskUpdated({ ...API, containerId: { value: containerOf("victim") } }));
+  const { receive, part } = subscribe([{ ...API, containerId, state: "TASK_STARTING" }]);
+  receive(EVENTS.taskUpdated({ ...API, containerId: { value: containerOf("victim") } }));
   expect(part().tasks[0]?.cgroups).toEqual([`mesos/${containerOf("pod")}`]);
 });
 
 test("a task gets calls while it runs and is healthy, and keeps its container while it is killed", () => {
   const checked = { ...API, hasCheck: true };
-  const { cluster, hear, part } = subscribe([]);
+  const { cluster, receive, part } = subscribe([]);
   const seen = () =>
     `${routes(part()).length} ${part().tasks.map(({ cgroups }) => cgroups.length)}`;
-  hear(EVENTS.taskAdded({ ...checked, state: "TASK_STAGING" }));
+  receive(EVENTS.taskAdded({ ...checked, state: "TASK_STAGING" }));
   expect(seen()).toBe("0 0");
-  hear(EVENTS.taskUpdated(checked));
+  receive(EVENTS.taskUpdated(checked));
   expect(seen()).toBe("0 1");
   for (const [healthy, expected] of [
     [true, "1 1"],
@@ -152,43 +153,43 @@ test("a task gets calls while it runs and is healthy, and keeps its container wh
     cluster.applyPoll([taskOf({ ...checked, healthy })]);
     expect(seen()).toBe(expected);
   }
-  hear(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLING" }));
+  receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLING" }));
   expect(seen()).toBe("0 1");
-  hear(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLED" }));
+  receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLED" }));
   cluster.applyPoll([taskOf({ ...checked, healthy: true })]); // an answer that is older than the stream
   expect(seen()).toBe("0 ");
 });
 
 test("an unreachable task is withdrawn and may return; an update of an unknown task asks for a snapshot", () => {
-  const { cluster, hear, part } = subscribe([API]);
-  hear(EVENTS.taskUpdated({ ...API, state: "TASK_UNREACHABLE" }));
+  const { cluster, receive, part } = subscribe([API]);
+  receive(EVENTS.taskUpdated({ ...API, state: "TASK_UNREACHABLE" }));
   expect([routes(part()), cluster.needsSnapshot]).toEqual([[], false]);
-  hear(EVENTS.taskUpdated(API));
+  receive(EVENTS.taskUpdated(API));
   expect(cluster.needsSnapshot).toBe(true);
-  hear(EVENTS.taskAdded(API));
+  receive(EVENTS.taskAdded(API));
   expect(routes(part())).toHaveLength(1);
 });
 
 test("a new leader's empty snapshot keeps each agent's tasks until that agent registers or is removed", () => {
   const other = { ...API, id: "shop_api.2", agent: TWO };
   const stored = subscribe([API, other]).part();
-  const { hear, part } = subscribe([], { agents: [], principals: [], recovered: [ONE, TWO] });
+  const { receive, part } = subscribe([], { agents: [], principals: [], recovered: [ONE, TWO] });
   expect(part(stored)).toMatchObject({ services: stored.services, tasks: stored.tasks });
-  hear(EVENTS.taskAdded(API));
-  hear(EVENTS.agentAdded(ONE));
+  receive(EVENTS.taskAdded(API));
+  receive(EVENTS.agentAdded(ONE));
   expect(part(stored).services).toEqual(stored.services);
-  hear(EVENTS.frameworkAdded("marathon"));
-  hear(EVENTS.agentRemoved(TWO));
+  receive(EVENTS.frameworkAdded("marathon"));
+  receive(EVENTS.agentRemoved(TWO));
   expect(routes(part(stored))).toEqual([`api-shop:80 ${ONE}:31001`]);
 });
 
 test("a service without tasks keeps its name for ten minutes, also against another framework", () => {
   const rival = { ...API, principal: "intruder", agent: TWO };
   const stored = subscribe([API]).part();
-  const { hear, part } = subscribe([API, rival], { principals: ["marathon", "intruder"] });
+  const { receive, part } = subscribe([API, rival], { principals: ["marathon", "intruder"] });
   expect(routes(part(stored))).toEqual([`api-shop:80 ${ONE}:31001`]);
   expect(part(stored).notes.join()).toContain("belongs to marathon");
-  hear(EVENTS.frameworkRemoved("marathon"));
+  receive(EVENTS.frameworkRemoved("marathon"));
   const empty = part(stored, 5);
   expect(empty.services).toMatchObject([{ name: "api-shop", endpoints: [] }]);
   expect(part(empty, 4 + KEEP_EMPTY_MS).services).toEqual(empty.services);

@@ -1,5 +1,5 @@
 // A Mesos cluster as one subscription shows it: the SUBSCRIBED snapshot and the events after it. Pure.
-import { addressForOthers } from "../catalog/addresses.ts";
+import { advertisableAddress } from "../catalog/addresses.ts";
 import {
   type MesosAgent,
   type MesosEvent,
@@ -77,7 +77,7 @@ export class MesosCluster {
       const info = mesosTask.safeParse(value).data;
       const tracked = info && this.#tasks.get(idOf(info));
       if (info === undefined || tracked?.state !== info.state) continue;
-      for (const status of info.statuses) hear(tracked, status);
+      for (const status of info.statuses) applyStatus(tracked, status);
     }
   }
 
@@ -96,7 +96,7 @@ export class MesosCluster {
       else if (principals?.includes(principal ?? "") !== false)
         found.push(foundTask(tracked, { address, principal, namespace, cgroupRoot }));
     }
-    const kept = storedTasks(
+    const retained = storedTasks(
       stored,
       ({ id, node }) => early.has(id) || (this.#recovered.has(node) && !this.#tasks.has(id)),
     );
@@ -104,7 +104,7 @@ export class MesosCluster {
       notes.push(`${this.#recovered.size} agents have not registered with the new leader yet`);
     if (this.#agents.size > 0 && this.#frameworks.size === 0)
       notes.push("the master shows no framework: check the ACLs view_frameworks and view_tasks");
-    return partOfTasks([...found, ...kept], stored, nowMs, notes);
+    return partOfTasks([...found, ...retained], stored, nowMs, notes);
   }
 
   #load(state: NonNullable<MesosEvent["subscribed"]>["get_state"]): void {
@@ -118,7 +118,7 @@ export class MesosCluster {
   /** The pid is `slave(1)@ADDRESS:PORT`. The host name may be one that only the cluster resolves. */
   #addAgent({ agent_info: { id, hostname }, pid = "" }: MesosAgent): void {
     const written = /@\[?([^\]]+?)\]?:\d+$/.exec(pid)?.[1] ?? hostname;
-    this.#agents.set(id.value, addressForOthers(written) ?? written.slice(0, 253));
+    this.#agents.set(id.value, advertisableAddress(written) ?? written.slice(0, 253));
     this.#recovered.delete(id.value);
   }
 
@@ -127,7 +127,7 @@ export class MesosCluster {
     if (info === undefined) this.#unreadable++;
     if (info === undefined || !ALIVE.includes(info.state)) return;
     const tracked = { info, state: info.state, isHealthy: undefined, container: undefined };
-    for (const status of info.statuses) hear(tracked, status);
+    for (const status of info.statuses) applyStatus(tracked, status);
     this.#tasks.set(idOf(info), tracked);
   }
 
@@ -139,7 +139,7 @@ export class MesosCluster {
     else if (tracked === undefined) this.#isBehind = true;
     else {
       tracked.state = state;
-      hear(tracked, status);
+      applyStatus(tracked, status);
     }
   }
 
@@ -156,7 +156,7 @@ export class MesosCluster {
 
 const idOf = (info: MesosTask): string => mesosTaskId(info.framework_id.value, info.task_id.value);
 
-function hear(tracked: TrackedTask, { healthy, container_status }: MesosStatus): void {
+function applyStatus(tracked: TrackedTask, { healthy, container_status }: MesosStatus): void {
   tracked.isHealthy = healthy ?? tracked.isHealthy;
   // The first container id stays: an executor must not move its identity to another container later.
   const first = tracked.container?.container_id;

@@ -109,7 +109,10 @@ export const mesosEvent = z.object({
   framework_removed: framework.optional(),
 });
 
-export const tasksAnswer = z.object({ type: z.literal("GET_TASKS"), get_tasks: tasks.optional() });
+export const tasksResponse = z.object({
+  type: z.literal("GET_TASKS"),
+  get_tasks: tasks.optional(),
+});
 
 export type MesosEvent = z.infer<typeof mesosEvent>;
 export type MesosTask = z.infer<typeof mesosTask>;

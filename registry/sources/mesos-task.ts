@@ -24,7 +24,7 @@ export interface TrackedTask {
   container: MesosStatus["container_status"];
 }
 
-export interface TaskPlace {
+export interface TaskContext {
   /** Of its Mesos agent. */
   readonly address: string;
   readonly principal: string | undefined;
@@ -35,18 +35,18 @@ export interface TaskPlace {
 /** Task ids are unique only within a framework. */
 export const mesosTaskId = (framework: string, task: string): string => `${framework}/${task}`;
 
-export function foundTask(tracked: TrackedTask, place: TaskPlace): FoundTask {
+export function foundTask(tracked: TrackedTask, context: TaskContext): FoundTask {
   const { info, state, isHealthy } = tracked;
   const { discovery, name } = info;
   const frameworkId = info.framework_id.value;
   const version = discovery?.version === undefined ? [] : [["version", discovery.version] as const];
   const labels = new Map([...version, ...pairsOf(discovery?.labels), ...pairsOf(info.labels)]);
-  const ports = portsOf(tracked, labels, place.address);
-  const { principal, namespace } = place;
+  const ports = portsOf(tracked, labels, context.address);
+  const { principal, namespace } = context;
   const task: Task = {
     id: mesosTaskId(frameworkId, info.task_id.value),
     node: info.agent_id.value,
-    address: place.address,
+    address: context.address,
     facts: {
       frameworkId,
       name: name.slice(0, 512),
@@ -55,7 +55,7 @@ export function foundTask(tracked: TrackedTask, place: TaskPlace): FoundTask {
     labels: validLabels(labels),
     isReady: state === "TASK_RUNNING" && (isHealthy ?? info.health_check === undefined),
     ports: hostPortsOf(info, ports),
-    ...processOf(tracked, place.cgroupRoot),
+    ...processOf(tracked, context.cgroupRoot),
   };
   const named = labels.get(SERVICE_LABEL);
   const byService = Map.groupBy(ports, ({ vip }) => vip ?? named ?? discovery?.name);

@@ -2,12 +2,12 @@
 // (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription begins with a complete snapshot.
 import { durationMs } from "../../agent/api/schema/duration.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
-import { mesosEvent, tasksAnswer } from "./mesos-messages.ts";
+import { mesosEvent, tasksResponse } from "./mesos-messages.ts";
 import {
-  type Answer,
   type Call,
   PlatformClient,
-  parseAnswer,
+  type PlatformResponse,
+  parseResponse,
   readCredential,
   unexpected,
 } from "./platform-client.ts";
@@ -47,26 +47,27 @@ export class MesosSource implements Source {
   }
 
   /** Resolves when the view needs a new snapshot. */
-  async follow(sink: Sink, signal: AbortSignal): Promise<void> {
+  async run(sink: Sink, signal: AbortSignal): Promise<void> {
     const { namespace, cgroupRoot = "mesos", principals } = this.#config;
     const cluster = new MesosCluster({ namespace, cgroupRoot, principals });
     const report = (): void =>
       sink.changed((stored) => cluster.part(stored, this.#deps.clock.wallMs()));
     let heartbeatSeconds = HEARTBEAT_DEFAULT_SECONDS;
-    const { url, answer } = await this.#subscribe({
+    const { url, response } = await this.#subscribe({
       signal,
       body: { type: "SUBSCRIBE" },
       silenceMs: () => HEARTBEATS_MISSED_MAX * heartbeatSeconds * 1_000,
     });
     const read = async (): Promise<void> => {
       let isFirst = true;
-      for await (const record of readRecords(answer.chunks)) {
-        const event = parseAnswer(url, record, mesosEvent);
+      for await (const record of readRecords(response.chunks)) {
+        const event = parseResponse(url, record, mesosEvent);
         if (isFirst !== (event.subscribed !== undefined))
           throw unexpected(url, "SUBSCRIBED must be the first event, and only the first");
         isFirst = false;
-        const told = event.subscribed?.heartbeat_interval_seconds;
-        if (told !== undefined && told > 0) heartbeatSeconds = Math.min(Math.max(told, 0.1), 300);
+        const announced = event.subscribed?.heartbeat_interval_seconds;
+        if (announced !== undefined && announced > 0)
+          heartbeatSeconds = Math.min(Math.max(announced, 0.1), 300);
         if (event.type === "HEARTBEAT") continue;
         cluster.apply(event);
         report();
@@ -85,18 +86,18 @@ export class MesosSource implements Source {
       if (signal.aborted || (isOld && cluster.needsSnapshot)) return;
       if (!cluster.needsPoll) continue;
       const call = { signal, body: { type: "GET_TASKS" } };
-      const { value } = await this.#client.json(url, call, tasksAnswer);
+      const { value } = await this.#client.json(url, call, tasksResponse);
       cluster.applyPoll(value.get_tasks?.tasks ?? []);
       report();
     }
   }
 
   /** Tries the masters in turn. Rejects with the most telling failure. */
-  async #subscribe(call: Call): Promise<{ url: URL; answer: Answer }> {
+  async #subscribe(call: Call): Promise<{ url: URL; response: PlatformResponse }> {
     const failures: unknown[] = [];
     for (const address of this.#config.addresses) {
       try {
-        return await this.#askLeader(new URL("/api/v1", address), call);
+        return await this.#openAtLeader(new URL("/api/v1", address), call);
       } catch (cause) {
         failures.push(cause);
       }
@@ -105,14 +106,14 @@ export class MesosSource implements Source {
   }
 
   /** A follower answers 307 with `Location: //HOST:PORT/api/v1`. */
-  async #askLeader(first: URL, call: Call): Promise<{ url: URL; answer: Answer }> {
+  async #openAtLeader(first: URL, call: Call): Promise<{ url: URL; response: PlatformResponse }> {
     const { addresses, credentialFile } = this.#config;
     let url = first;
     for (let hops = 0; hops <= REDIRECTS_MAX; hops++) {
-      const answer = await this.#client.open(url, call);
-      if (answer.status === 200) return { url, answer };
-      answer.close();
-      const { location } = answer.headers;
+      const response = await this.#client.open(url, call);
+      if (response.status === 200) return { url, response };
+      response.close();
+      const { location } = response.headers;
       if (location === undefined || !URL.canParse(location, url.href))
         throw unexpected(url, "a redirect without a location");
       url = new URL(`${first.protocol}//${new URL(location, url).host}/api/v1`);

@@ -24,8 +24,13 @@ function found(stub: object = {}, group: object = {}, isHealthy?: boolean) {
   });
   if (parsed === undefined) throw new Error("no stub");
   const notes: string[] = [];
-  const place = { address: "10.0.0.1", namespace: undefined, cgroupRoot: "nomad.slice", isHealthy };
-  return { ...foundAllocation(parsed, detail, place, notes), notes };
+  const context = {
+    address: "10.0.0.1",
+    namespace: undefined,
+    cgroupRoot: "nomad.slice",
+    isHealthy,
+  };
+  return { ...foundAllocation(parsed, detail, context, notes), notes };
 }
 
 test("an allocation has the cgroups of Nomad before and since 1.7, and its job's parent selects it", () => {
@@ -51,16 +56,16 @@ test("every task of an allocation has a place, whatever its driver and network",
     { Name: "t", Driver: "docker" },
     { Name: "logs", Driver: "exec" },
   ];
-  expect(found({}, { Tasks }).task.morePlaces).toEqual({
+  expect(found({}, { Tasks }).task.moreSelectors).toEqual({
     containers: [`migrate-${ID}`],
     cgroups: [`nomad/${ID}.logs`, ...found({}, { Tasks: Tasks.slice(2) }).task.cgroups],
   });
   const Networks = [{ Mode: "bridge" }];
-  expect(found({}, { Tasks, Networks }).task.morePlaces).toEqual({
+  expect(found({}, { Tasks, Networks }).task.moreSelectors).toEqual({
     containers: [`nomad_init_${ID}`, `migrate-${ID}`, `t-${ID}`],
     cgroups: [`nomad/${ID}.logs`],
   });
-  expect(found({}, { Networks }).task.morePlaces?.networkNamespace).toBe(ID);
+  expect(found({}, { Networks }).task.moreSelectors?.networkNamespace).toBe(ID);
 });
 
 test("an allocation that stops, restarts or is disconnected gets no calls, and checks outweigh a deployment's verdict", () => {

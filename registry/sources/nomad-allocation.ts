@@ -4,7 +4,7 @@ import * as z from "zod";
 import type { TaskProcesses } from "../../agent/api/operator/discovered.ts";
 import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
 import { isContainerName } from "../../agent/base/net/containers-line.ts";
-import { addressForOthers } from "../catalog/addresses.ts";
+import { advertisableAddress } from "../catalog/addresses.ts";
 import type { Task } from "./source.ts";
 import {
   type FoundTask,
@@ -92,7 +92,7 @@ export type Stub = z.infer<typeof allocationStubs>[number];
 export type Detail = z.infer<typeof allocationDetail>;
 type Group = z.infer<typeof group>;
 
-export interface AllocationPlace {
+export interface AllocationContext {
   /** Of its node. */
   readonly address: string;
   /** Undefined: Nomad's own. */
@@ -120,7 +120,7 @@ export const hasChecks = (detail: Detail): boolean =>
 export function foundAllocation(
   stub: Stub,
   detail: Detail,
-  place: AllocationPlace,
+  context: AllocationContext,
   notes: string[],
 ): FoundTask {
   const { Job, Namespace, TaskGroup } = detail;
@@ -133,21 +133,26 @@ export function foundAllocation(
     id: stub.ID,
     node: stub.NodeID,
     address:
-      addressForOthers(place.address) ?? addressForOthers(ports[0]?.HostIP ?? "") ?? place.address,
+      advertisableAddress(context.address) ??
+      advertisableAddress(ports[0]?.HostIP ?? "") ??
+      context.address,
     facts: { namespace: Namespace, job: Job.ParentID || Job.ID, group: TaskGroup },
     labels: validLabels(labels),
-    isReady: isReady(stub, found, place.isHealthy),
+    isReady: isReady(stub, found, context.isHealthy),
     ports: ports.map(({ Label, Value }) => ({ name: Label, port: Value })),
-    ...processOf(stub.ID, found, place.cgroupRoot),
+    ...processOf(stub.ID, found, context.cgroupRoot),
   };
   const offers = servicesOf(found).flatMap(({ Name, PortLabel, Meta, task: taskName }) => {
-    const words = new Map([
-      ...["NOMAD_JOB_NAME", "NOMAD_JOB_ID"].map((word) => [word, Job.ID] as const),
+    const variables = new Map([
+      ...["NOMAD_JOB_NAME", "NOMAD_JOB_ID"].map((variable) => [variable, Job.ID] as const),
       ["NOMAD_GROUP_NAME", TaskGroup],
       ["NOMAD_TASK_NAME", taskName],
       ["NOMAD_NAMESPACE", Namespace],
     ]);
-    const name = Name.replace(/\$\{(\w+)\}/g, (whole, word: string) => words.get(word) || whole);
+    const name = Name.replace(
+      /\$\{(\w+)\}/g,
+      (whole, variable: string) => variables.get(variable) || whole,
+    );
     const port = ports.find(({ Label }) => Label === PortLabel);
     if (port === undefined || name.includes("${")) {
       const why = port === undefined ? "it has no port of the host" : "its name has a variable";
@@ -160,7 +165,7 @@ export function foundAllocation(
       wanted: portOf(own.get(PORT_LABEL)) ?? portOf(`${port.To}`),
       protocol: own.get(PROTOCOL_LABEL),
     };
-    const namespace = place.namespace ?? serviceName(Namespace);
+    const namespace = context.namespace ?? serviceName(Namespace);
     const to = { service: serviceName(name), namespace, owner: Namespace };
     return offersOf({ ...task, labels: validLabels(own) }, [described], to);
   });
@@ -209,7 +214,7 @@ function processOf(id: string, found: Group | undefined, cgroupRoot: string): Ta
     ...(container === undefined
       ? { cgroups: paths(tasks, ...ofVersion2) }
       : { cgroups: [], container }),
-    morePlaces: {
+    moreSelectors: {
       cgroups: paths(plain, ofVersion1, ...(container === undefined ? [] : ofVersion2)),
       containers: containers.filter((name) => name !== container),
       ...(isOnHost || hasPause ? {} : { networkNamespace: id }),

@@ -14,7 +14,7 @@ import {
 } from "./nomad-allocation.ts";
 import { PlatformClient, readCredential, SILENCE_DEFAULT_MS } from "./platform-client.ts";
 import {
-  eachAtOnce,
+  forEachConcurrently,
   type Part,
   pause,
   type Sink,
@@ -71,7 +71,7 @@ export class NomadSource implements Source {
     );
   }
 
-  async follow(sink: Sink, signal: AbortSignal): Promise<void> {
+  async run(sink: Sink, signal: AbortSignal): Promise<void> {
     const { addresses, namespaces = ["default"], healthInterval = "5s" } = this.#config;
     const { timers } = this.#deps;
     const server = addresses[this.#attempts++ % addresses.length] ?? "";
@@ -115,14 +115,14 @@ export class NomadSource implements Source {
     if (alive.some(({ NodeID }) => !this.#nodes.has(NodeID))) await this.#readNodes(server, signal);
     const before = this.#allocations.get(namespace);
     const now = new Map<string, Allocation>();
-    await eachAtOnce(alive, async (stub) => {
+    await forEachConcurrently(alive, async (stub) => {
       const known = before?.get(stub.ID);
       if (known?.stub.JobVersion === stub.JobVersion) now.set(stub.ID, { ...known, stub });
       else {
         const url = new URL(`/v1/allocation/${stub.ID}?namespace=${namespace}`, server);
-        const answer = await this.#client.json(url, { signal }, z.unknown()).catch(unlessGone);
-        if (answer === undefined) return;
-        now.set(stub.ID, { stub, detail: allocationDetail.safeParse(answer.value).data });
+        const response = await this.#client.json(url, { signal }, z.unknown()).catch(unlessGone);
+        if (response === undefined) return;
+        now.set(stub.ID, { stub, detail: allocationDetail.safeParse(response.value).data });
       }
     });
     this.#allocations.set(namespace, now);
@@ -136,15 +136,15 @@ export class NomadSource implements Source {
     const checked = this.#all.filter(
       ({ stub, detail }) => stub.ClientStatus === "running" && detail && hasChecks(detail),
     );
-    await eachAtOnce(checked, async ({ stub: { ID }, detail }) => {
+    await forEachConcurrently(checked, async ({ stub: { ID }, detail }) => {
       const url = new URL(
         `/v1/client/allocation/${ID}/checks?namespace=${detail?.Namespace}`,
         server,
       );
       const call = { signal, silenceMs: () => CHECKS_SILENCE_MS };
-      const answer = await this.#client.json(url, call, checkResults).catch(() => undefined);
-      if (answer === undefined || answer.value.length === 0) return;
-      const isHealthy = answer.value.every(([, { Status }]) => Status === "success");
+      const response = await this.#client.json(url, call, checkResults).catch(() => undefined);
+      if (response === undefined || response.value.length === 0) return;
+      const isHealthy = response.value.every(([, { Status }]) => Status === "success");
       hasChanged ||= this.#health.get(ID) !== isHealthy;
       this.#health.set(ID, isHealthy);
     });

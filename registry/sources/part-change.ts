@@ -11,7 +11,7 @@ import {
 } from "../../agent/api/operator/discovered.ts";
 import { canonicalJson, readTaskWorkload } from "../../agent/api/resource.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { addressForOthers } from "../catalog/addresses.ts";
+import { advertisableAddress } from "../catalog/addresses.ts";
 import { DISCOVERED_PORTS_MAX } from "../catalog/discovered.ts";
 import { serviceHostOf } from "../catalog/draft.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
@@ -134,9 +134,9 @@ function admitted(
   notes: string[],
 ): DiscoveredService[] {
   const holders = new Map(discovered.map((one) => [fullName(one), sourceOf(one)]));
-  const held = found.filter((one) => holders.get(fullName(one)) === source).length;
+  const storedCount = found.filter((one) => holders.get(fullName(one)) === source).length;
   const others = source === REGISTRY_SOURCE ? 0 : ofOtherSources(source, { discovered }).length;
-  let room = Math.min(SERVICES_MAX, ALL_SERVICES_MAX - others) - held;
+  let capacity = Math.min(SERVICES_MAX, ALL_SERVICES_MAX - others) - storedCount;
   const reserved = allocations.filter(
     ({ freedAtMs = nowMs }) => nowMs - freedAtMs < REUSE_AFTER_MS,
   );
@@ -149,7 +149,7 @@ function admitted(
     const holder = holders.get(fullName(service));
     let reason = refusalOf(service);
     if (holder !== undefined && holder !== source) reason = `source ${holder} has that name`;
-    else if (reason === undefined && holder === undefined && room-- < 1)
+    else if (reason === undefined && holder === undefined && capacity-- < 1)
       reason = "sources have too many services";
     else if (
       reason === undefined &&
@@ -183,13 +183,13 @@ function refusalOf({ name, namespace = "default" }: DiscoveredService): string |
 
 /** Endpoints in a fixed order, each once, and only those that other hosts can dial. */
 function bounded(service: DiscoveredService, notes: string[]): DiscoveredService {
-  const tell = (what: string): void => void notes.push(`service ${fullName(service)}: ${what}`);
+  const addNote = (what: string): void => void notes.push(`service ${fullName(service)}: ${what}`);
   const unique = new Map<string, DiscoveredEndpoint>();
   for (const endpoint of service.endpoints) {
     const { port, servicePort = 0, isUdp = false } = endpoint;
-    const address = addressForOthers(endpoint.address);
+    const address = advertisableAddress(endpoint.address);
     const key = `${address} ${String(port).padStart(5, "0")} ${servicePort} ${isUdp}`;
-    if (address === undefined) tell(`other hosts cannot dial the address ${endpoint.address}`);
+    if (address === undefined) addNote(`other hosts cannot dial the address ${endpoint.address}`);
     else unique.set(key, { ...endpoint, address });
   }
   let bytes = 0;
@@ -201,9 +201,9 @@ function bounded(service: DiscoveredService, notes: string[]): DiscoveredService
       return i < ENDPOINTS_MAX && bytes < ENDPOINT_BYTES_MAX;
     });
   if (endpoints.length < unique.size)
-    tell(`only ${endpoints.length} of ${unique.size} endpoints are used`);
+    addNote(`only ${endpoints.length} of ${unique.size} endpoints are used`);
   const { ports } = service;
   if (ports === undefined) return { ...service, endpoints };
-  if (ports.length > DISCOVERED_PORTS_MAX) tell(`only ${DISCOVERED_PORTS_MAX} ports are used`);
+  if (ports.length > DISCOVERED_PORTS_MAX) addNote(`only ${DISCOVERED_PORTS_MAX} ports are used`);
   return { ...service, ports: ports.slice(0, DISCOVERED_PORTS_MAX), endpoints };
 }

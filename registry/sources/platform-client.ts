@@ -9,7 +9,7 @@ import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 
 /** Of one JSON value. The state of a Mesos master with many completed tasks can exceed 100 MB. */
-export const ANSWER_BYTES_MAX = 268_435_456;
+export const RESPONSE_BYTES_MAX = 268_435_456;
 export const SILENCE_DEFAULT_MS = 30_000;
 
 export interface ClientConfig {
@@ -30,7 +30,7 @@ export interface Call {
   silenceMs?(): number;
 }
 
-export interface Answer {
+export interface PlatformResponse {
   readonly status: number;
   readonly headers: IncomingMessage["headers"];
   /** Throws a SourceFailure if the connection breaks or stays silent. */
@@ -48,11 +48,11 @@ export class PlatformClient {
   }
 
   /** Resolves with an answer of status 200 or 307. Rejects with a SourceFailure otherwise. */
-  async open(url: URL, call: Call): Promise<Answer> {
-    const answer = await this.#send(url, call);
-    const { status } = answer;
-    if (status === 200 || status === 307) return answer;
-    answer.close();
+  async open(url: URL, call: Call): Promise<PlatformResponse> {
+    const response = await this.#send(url, call);
+    const { status } = response;
+    if (status === 200 || status === 307) return response;
+    response.close();
     const isRefused = status === 401 || status === 403;
     const next = isRefused ? this.#config.whenRefused : "check the platform's own log";
     throw new SourceFailure(`${url.origin}${url.pathname} answered ${status}`, next, status);
@@ -65,13 +65,16 @@ export class PlatformClient {
     let bytes = 0;
     for await (const chunk of chunks) {
       bytes += chunk.length;
-      if (bytes > ANSWER_BYTES_MAX) throw unexpected(url, "it is larger than 256 MiB");
+      if (bytes > RESPONSE_BYTES_MAX) throw unexpected(url, "it is larger than 256 MiB");
       pieces.push(chunk);
     }
-    return { headers, value: parseAnswer(url, Buffer.concat(pieces), schema) };
+    return { headers, value: parseResponse(url, Buffer.concat(pieces), schema) };
   }
 
-  #send(url: URL, { signal, body, silenceMs = () => SILENCE_DEFAULT_MS }: Call): Promise<Answer> {
+  #send(
+    url: URL,
+    { signal, body, silenceMs = () => SILENCE_DEFAULT_MS }: Call,
+  ): Promise<PlatformResponse> {
     const options = this.#optionsFor(body);
     const request = (url.protocol === "https:" ? httpsRequest : httpRequest)(url, options);
     let response: IncomingMessage | undefined;
@@ -152,7 +155,7 @@ export const unexpected = (url: URL, why: string): SourceFailure =>
   );
 
 /** Throws a SourceFailure that names the field, and quotes nothing of the answer. */
-export function parseAnswer<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>): T {
+export function parseResponse<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>): T {
   let value: unknown;
   try {
     value = JSON.parse(bytes.toString("utf8"));

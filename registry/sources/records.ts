@@ -1,5 +1,5 @@
 // Framing of event streams. Both readers take time linear in their input, and are independent of where HTTP cuts its chunks.
-import { ANSWER_BYTES_MAX } from "./platform-client.ts";
+import { RESPONSE_BYTES_MAX } from "./platform-client.ts";
 
 const NEWLINE = 10;
 const LENGTH_DIGITS_MAX = 20;
@@ -8,7 +8,7 @@ const LENGTH_DIGITS_MAX = 20;
  *  on a record above `bytesMax`, and if the stream ends inside a record. */
 export async function* readRecords(
   chunks: AsyncIterable<Buffer>,
-  bytesMax = ANSWER_BYTES_MAX,
+  bytesMax = RESPONSE_BYTES_MAX,
 ): AsyncIterable<Buffer> {
   const reader = new RecordReader(bytesMax);
   for await (const chunk of chunks) yield* reader.read(chunk);

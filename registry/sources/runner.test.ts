@@ -5,7 +5,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SqliteStore } from "../store/sqlite.ts";
-import { COMPARE_EVERY_MS, DISTRUST_EMPTY_MS, SourceKeeper, UNSELECTED_GAP_MS } from "./runner.ts";
+import { COMPARE_EVERY_MS, DISTRUST_EMPTY_MS, SourceRunner, UNSELECTED_GAP_MS } from "./runner.ts";
 import type { Part, Sink } from "./source.ts";
 
 const web = (address: string, name = "web"): DiscoveredService => ({
@@ -18,10 +18,10 @@ function world() {
   const outage = { isOn: false };
   const follow = (name: string) => {
     let sink: Sink | undefined;
-    const keeper = new SourceKeeper(
+    const runner = new SourceRunner(
       {
         ...{ name, type: "mesos", hidesSilently: true },
-        follow: (given) => {
+        run: (given) => {
           sink = given;
           return new Promise(() => undefined);
         },
@@ -49,10 +49,10 @@ function world() {
         },
       },
     );
-    keeper.start();
+    runner.start();
     const report = (part: Partial<Part>) =>
       sink?.changed(() => ({ services: [], tasks: [], notes: [], ...part }));
-    return { keeper, report, fail: () => sink?.away(new Error("no route")) };
+    return { runner, report, fail: () => sink?.unavailable(new Error("no route")) };
   };
   const pass = async (ms: number): Promise<void> => {
     clock.pass(ms);
@@ -73,7 +73,7 @@ test("a source changes only its own part, and the first source keeps a name unti
   second.report({ services: [web("10.6.6.6"), web("10.0.0.2", "db")] });
   await pass(0);
   expect(await stored()).toEqual(["k8s-prod web 10.0.0.1", "k8s db 10.0.0.2"]);
-  expect(second.keeper.status.notes).toEqual([
+  expect(second.runner.status.notes).toEqual([
     "service default/web is left out: source k8s-prod has that name",
   ]);
   first.report({});
@@ -84,7 +84,7 @@ test("a source changes only its own part, and the first source keeps a name unti
 
 test("odd names and addresses that other hosts cannot dial are left out, with a note", async () => {
   const { follow, pass, stored } = world();
-  const { report, keeper } = follow("a");
+  const { report, runner } = follow("a");
   report({
     services: [
       web("127.0.0.1"),
@@ -95,36 +95,36 @@ test("odd names and addresses that other hosts cannot dial are left out, with a 
   });
   await pass(0);
   expect(await stored()).toEqual(["a db ", "a web "]);
-  expect(keeper.status.notes).toHaveLength(4);
+  expect(runner.status.notes).toHaveLength(4);
 });
 
 test("an outage changes nothing, and an empty answer after it counts only after ten minutes", async () => {
   const { follow, pass, stored } = world();
-  const { report, fail, keeper } = follow("a");
+  const { report, fail, runner } = follow("a");
   report({ services: [web("10.0.0.1")] });
   await pass(0);
   fail();
   await pass(10 * DISTRUST_EMPTY_MS);
-  expect(keeper.status).toMatchObject({ state: "away", problem: "no route" });
+  expect(runner.status).toMatchObject({ state: "away", problem: "no route" });
   report({});
   await pass(DISTRUST_EMPTY_MS - 1);
   expect(await stored()).toEqual(["a web 10.0.0.1"]);
-  expect(keeper.status.notes[0]).toContain("check the rights");
+  expect(runner.status.notes[0]).toContain("check the rights");
   await pass(COMPARE_EVERY_MS);
   expect(await stored()).toEqual([]);
 });
 
 test("a burst of changes makes one version, and a failed write is repeated", async () => {
   const { follow, pass, stored, store, outage } = world();
-  const { report, keeper } = follow("a");
+  const { report, runner } = follow("a");
   outage.isOn = true;
   for (let i = 1; i <= 100; i++) report({ services: [web(`10.0.0.${i}`)] });
   await pass(0);
-  expect(keeper.status).toMatchObject({ state: "away", problem: "the store is away" });
+  expect(runner.status).toMatchObject({ state: "away", problem: "the store is away" });
   outage.isOn = false;
   await pass(1_000);
   expect([await stored(), (await store.position()).version]).toEqual([["a web 10.0.0.100"], 1]);
-  expect(keeper.status.state).toBe("following");
+  expect(runner.status.state).toBe("following");
 });
 
 test("tasks that no TaskWorkload selects make a version every ten seconds at most", async () => {

@@ -20,14 +20,14 @@ export const COMPARE_EVERY_MS = 30_000;
 /** Tasks that no TaskWorkload selects are written at most this often. Batch frameworks start thousands. */
 export const UNSELECTED_GAP_MS = 10_000;
 /** After a failed or deferred write. */
-const AGAIN_MS = 1_000;
+const WRITE_RETRY_MS = 1_000;
 /** How long an empty first answer is not believed. */
 export const DISTRUST_EMPTY_MS = 600_000;
 const RETRY = { baseMs: 250, maxMs: 10_000 };
 const NOTES_MAX = 20;
 const TEXT_MAX = 400;
 
-export interface KeeperDeps extends SourceDeps {
+export interface SourceRunnerDeps extends SourceDeps {
   state(): Promise<MeshState>;
   /** `compute` may run several times; undefined: nothing is written. Rejects when the store is away. */
   discover(
@@ -38,9 +38,9 @@ export interface KeeperDeps extends SourceDeps {
 
 type Health = Pick<SourceStatus, "state" | "problem" | "next"> & { readonly sinceMs: number };
 
-export class SourceKeeper {
+export class SourceRunner {
   readonly source: Source;
-  readonly #deps: KeeperDeps;
+  readonly #deps: SourceRunnerDeps;
   readonly #stop = new AbortController();
   readonly #backoff: Backoff;
   #health: Health;
@@ -49,7 +49,7 @@ export class SourceKeeper {
   #read: ((stored: Part) => Part) | undefined;
   /** Until then an empty report is ignored; undefined: the source has shown since its start that it can see. */
   #distrustUntilMs: number | undefined;
-  #hasNews = false;
+  #isDirty = false;
   #isWriting = false;
   #timer: Timer | undefined;
   #triedMs = Number.NEGATIVE_INFINITY;
@@ -57,7 +57,7 @@ export class SourceKeeper {
   #running: Promise<unknown> = Promise.resolve();
   #writing: Promise<unknown> = Promise.resolve();
 
-  constructor(source: Source, deps: KeeperDeps) {
+  constructor(source: Source, deps: SourceRunnerDeps) {
     this.source = source;
     this.#deps = deps;
     this.#backoff = new Backoff(RETRY, deps.random);
@@ -89,10 +89,10 @@ export class SourceKeeper {
         changed: (read: (stored: Part) => Part) => {
           if (!attempt.signal.aborted) this.#changed(read);
         },
-        away: (cause: unknown) => this.#away(cause),
+        unavailable: (cause: unknown) => this.#onUnavailable(cause),
         stored: async () => storedPart(this.source.name, await state()),
       };
-      await this.source.follow(sink, attempt.signal).catch(sink.away);
+      await this.source.run(sink, attempt.signal).catch(sink.unavailable);
       abort();
       this.#stop.signal.removeEventListener("abort", abort);
       // A platform that fails right after each full listing is not asked for one four times a second.
@@ -106,15 +106,15 @@ export class SourceKeeper {
     if (this.#read === undefined && this.source.hidesSilently === true)
       this.#distrustUntilMs = nowMs + DISTRUST_EMPTY_MS;
     this.#read = read;
-    if (this.#hasNews) return;
-    this.#hasNews = true;
+    if (this.#isDirty) return;
+    this.#isDirty = true;
     if (!this.#isWriting) this.#writeAfter(Math.max(0, this.#triedMs + WRITE_GAP_MS - nowMs));
   }
 
-  #away(cause: unknown): void {
+  #onUnavailable(cause: unknown): void {
     if (this.#stop.signal.aborted) return;
     this.#read = undefined;
-    this.#hasNews = false;
+    this.#isDirty = false;
     this.#timer?.cancel();
     this.#fail(cause);
   }
@@ -128,28 +128,28 @@ export class SourceKeeper {
   }
 
   async #write(): Promise<void> {
-    this.#hasNews = false;
+    this.#isDirty = false;
     this.#isWriting = true;
     let afterMs = COMPARE_EVERY_MS;
     try {
       const done = await this.#deps.discover(this.source.name, (state) => {
         const planned = this.#plan(state);
         if (planned === undefined || !this.#canWait(planned, state)) return planned?.change;
-        afterMs = AGAIN_MS;
+        afterMs = WRITE_RETRY_MS;
         return undefined;
       });
       if (!done.ok) {
         const { code, problems } = done.error;
         throw new Error(`the mesh refuses its changes: ${problems[0]?.reason ?? code}`);
       }
-      if (this.#read !== undefined) this.#follow();
+      if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
-      afterMs = AGAIN_MS;
+      afterMs = WRITE_RETRY_MS;
       this.#fail(cause);
     }
     this.#isWriting = false;
     this.#triedMs = this.#deps.clock.nowMs();
-    this.#writeAfter(this.#hasNews ? WRITE_GAP_MS : afterMs);
+    this.#writeAfter(this.#isDirty ? WRITE_GAP_MS : afterMs);
   }
 
   #plan(state: MeshState): PartChange | undefined {
@@ -189,7 +189,7 @@ export class SourceKeeper {
     return false;
   }
 
-  #follow(): void {
+  #markHealthy(): void {
     if (this.#health.state === "following") return;
     this.#health = { state: "following", sinceMs: this.#deps.clock.wallMs() };
     this.#deps.log.info("following a source", { source: this.source.name });

@@ -20,14 +20,14 @@ export interface Source {
   /** The platform answers a reader without rights with an empty list, so an empty first answer is not believed at once. */
   readonly hidesSilently?: true;
   /** Reports to `sink` until `signal` aborts. Rejects when the platform is away; the keeper calls it again after a back-off. */
-  follow(sink: Sink, signal: AbortSignal): Promise<void>;
+  run(sink: Sink, signal: AbortSignal): Promise<void>;
 }
 
 export interface Sink {
   /** The source has a complete view, which may have changed. The keeper calls `read` later, with the stored part, and may repeat the call. */
   changed(read: (stored: Part) => Part): void;
   /** For a source that retries by itself. The stored part stays. */
-  away(cause: unknown): void;
+  unavailable(cause: unknown): void;
   stored(): Promise<Part>;
 }
 
@@ -67,13 +67,13 @@ export function pause(timers: Timers, ms: number, signal: AbortSignal): Promise<
 }
 
 /** Runs `run` for each item, at most 8 at a time. Rejects with the first failure. */
-export async function eachAtOnce<T>(
+export async function forEachConcurrently<T>(
   items: readonly T[],
   run: (item: T) => Promise<void>,
 ): Promise<void> {
   const left = [...items].reverse();
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
   };
-  await Promise.all(Array.from({ length: 8 }, lane));
+  await Promise.all(Array.from({ length: 8 }, worker));
 }

@@ -7,9 +7,9 @@ import {
   dnsLabel,
   duration,
   fields,
-  filledList,
   list,
   nonEmpty,
+  nonEmptyList,
 } from "../../agent/api/schema/schema-parts.ts";
 import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
@@ -45,18 +45,18 @@ const tlsFits = across<Tls>(({ caFile, certFile, keyFile, address = "", addresse
 });
 
 const mesos = fields({
-  addresses: filledList(url),
+  addresses: nonEmptyList(url),
   credentialFile: path.optional(),
-  principals: filledList(nonEmpty).optional(),
+  principals: nonEmptyList(nonEmpty).optional(),
   cgroupRoot: cgroupRoot.optional(),
   healthInterval: duration.optional(),
   ...tls,
 }).check(tlsFits);
 
 const nomad = fields({
-  addresses: filledList(url),
+  addresses: nonEmptyList(url),
   tokenFile: path.optional(),
-  namespaces: filledList(
+  namespaces: nonEmptyList(
     z.string().regex(/^[a-zA-Z0-9-]{1,128}$/, "must be a namespace"),
   ).optional(),
   cgroupRoot: cgroupRoot.optional(),
@@ -69,7 +69,7 @@ const kubernetes = fields(
     address: url.refine((text) => text.startsWith("https:"), "must begin with https://"),
     tokenFile: path,
     caFile: path.optional(),
-    namespaces: filledList(dnsLabel).max(64),
+    namespaces: nonEmptyList(dnsLabel).max(64),
     labelSelector: nonEmpty.optional(),
   },
   { notYet: { kubeconfig: "write address, tokenFile and caFile" } },

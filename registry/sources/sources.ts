@@ -4,14 +4,14 @@ import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
 import type { MeshState } from "../store/store.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
-import { type KeeperDeps, SourceKeeper } from "./runner.ts";
+import { SourceRunner, type SourceRunnerDeps } from "./runner.ts";
 import type { SourcesFile } from "./sources-file.ts";
 
 export class Sources {
-  readonly #deps: KeeperDeps;
-  readonly #keepers: SourceKeeper[] = [];
+  readonly #deps: SourceRunnerDeps;
+  readonly #runners: SourceRunner[] = [];
 
-  constructor(deps: KeeperDeps) {
+  constructor(deps: SourceRunnerDeps) {
     this.#deps = deps;
   }
 
@@ -31,28 +31,28 @@ export class Sources {
     // Most servers follow no platform, and do not load their clients.
     const { openSources } = await import("./open-sources.ts");
     for (const source of openSources(sources, registry, this.#deps)) {
-      const keeper = new SourceKeeper(source, this.#deps);
-      this.#keepers.push(keeper);
-      keeper.start();
+      const runner = new SourceRunner(source, this.#deps);
+      this.#runners.push(runner);
+      runner.start();
     }
   }
 
   async stop(): Promise<void> {
-    await Promise.all(this.#keepers.map((keeper) => keeper.stop()));
+    await Promise.all(this.#runners.map((runner) => runner.stop()));
   }
 
   /** Sorted by name. A stored part that this server does not follow is listed too: another server may follow it. */
   statuses(state: MeshState): SourceStatus[] {
-    const keepers = new Map(this.#keepers.map((keeper) => [keeper.source.name, keeper]));
+    const runners = new Map(this.#runners.map((runner) => [runner.source.name, runner]));
     const stored = [...state.discovered.map(sourceOf), ...(state.tasks ?? []).map((t) => t.source)];
-    return [...new Set([...keepers.keys(), ...stored])].sort().map((name) => {
+    return [...new Set([...runners.keys(), ...stored])].sort().map((name) => {
       const { services, tasks } = storedPart(name, state);
-      const keeper = keepers.get(name);
+      const runner = runners.get(name);
       return {
         name,
-        ...(keeper === undefined
+        ...(runner === undefined
           ? unfollowed(name)
-          : { type: keeper.source.type, ...keeper.status }),
+          : { type: runner.source.type, ...runner.status }),
         services: services.length,
         endpoints: services.reduce((sum, { endpoints }) => sum + endpoints.length, 0),
         tasks: tasks.length,

@@ -2,15 +2,15 @@
 // swapped links. A file that is missing, empty or invalid changes nothing; `services: []` removes all services.
 import * as z from "zod";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { portProtocolName, saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import { isUdpPort, portProtocolName } from "../../agent/api/schema/port-protocol.ts";
 import {
   across,
   dnsLabel,
   fields,
-  filledList,
   isAddress,
   labels,
   list,
+  nonEmptyList,
   port,
 } from "../../agent/api/schema/schema-parts.ts";
 import { pause, type Source, type SourceDeps } from "./source.ts";
@@ -37,12 +37,12 @@ const endpoint = fields({
 
 const service = fields({
   name: dnsLabel,
-  ports: filledList(servicePort),
+  ports: nonEmptyList(servicePort),
   endpoints: list(endpoint),
 }).check(
   across(({ ports, endpoints }, report) => {
     ports.forEach((p, i) => {
-      if (ports.findIndex((q) => q.port === p.port && saysUdp(q) === saysUdp(p)) !== i)
+      if (ports.findIndex((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)) !== i)
         report("is declared twice", "ports", i, "port");
     });
     endpoints.forEach((one, i) => {
@@ -69,7 +69,7 @@ export const fileSource = (
 ): Source => ({
   name,
   type: "file",
-  async follow(sink, signal) {
+  async run(sink, signal) {
     let last: string | undefined;
     let reported: string | undefined;
     for (; !signal.aborted; await pause(timers, READ_EVERY_MS, signal)) {
@@ -82,7 +82,7 @@ export const fileSource = (
         const found = services.map((one) => serviceOf(one, namespace));
         sink.changed(() => ({ services: found, tasks: [], notes: [] }));
       } catch (cause) {
-        sink.away(cause);
+        sink.unavailable(cause);
       }
     }
   },
@@ -105,7 +105,7 @@ function serviceOf(
       ports.map((one) => ({
         ...{ address, weight, labels: given, servicePort: one.port },
         port: new Map(Object.entries(own)).get(one.name ?? "") ?? one.targetPort ?? one.port,
-        ...(saysUdp(one) ? { isUdp: true as const } : {}),
+        ...(isUdpPort(one) ? { isUdp: true as const } : {}),
       })),
     ),
   };

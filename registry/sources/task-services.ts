@@ -108,9 +108,9 @@ export function describePort(
 }
 
 /** Stored tasks with their offers, for a source that cannot see them at present. */
-export function storedTasks(stored: Part, isKept: (task: Task) => boolean): FoundTask[] {
-  const kept = new Map(
-    stored.tasks.filter(isKept).map((task) => [task.id, { task, offers: [] as Offer[] }]),
+export function storedTasks(stored: Part, isRetained: (task: Task) => boolean): FoundTask[] {
+  const retained = new Map(
+    stored.tasks.filter(isRetained).map((task) => [task.id, { task, offers: [] as Offer[] }]),
   );
   for (const { name, namespace = "default", owner = "", ports = [], endpoints } of stored.services)
     for (const endpoint of endpoints) {
@@ -119,10 +119,10 @@ export function storedTasks(stored: Part, isKept: (task: Task) => boolean): Foun
           one.port === endpoint.servicePort &&
           (one.protocol === "UDP") === (endpoint.isUdp ?? false),
       );
-      const offers = kept.get(endpoint.task ?? "")?.offers;
+      const offers = retained.get(endpoint.task ?? "")?.offers;
       if (port !== undefined) offers?.push({ service: name, namespace, owner, port, endpoint });
     }
-  return [...kept.values()];
+  return [...retained.values()];
 }
 
 /** The result does not depend on the order of `found`. `nowMs`: wall time. */

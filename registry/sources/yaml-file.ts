@@ -6,7 +6,7 @@ import { pathText } from "../../agent/api/parse-resource.ts";
 import { SourceFailure } from "./source.ts";
 
 const FILE_BYTES_MAX = 4_194_304;
-const MISTAKES_SHOWN_MAX = 5;
+const ERRORS_LISTED_MAX = 5;
 
 /** Throws a SourceFailure unless `path` is a readable regular file of at most 4 MiB. */
 export function readBounded(path: string): string {
@@ -27,7 +27,7 @@ export function parseYamlFile<T>(path: string, text: string, schema: z.ZodType<T
   const at = (offset: number): string => `${path}:${lineCounter.linePos(offset).line}`;
   const refuse = (mistakes: readonly string[]): SourceFailure =>
     new SourceFailure(
-      mistakes.slice(0, MISTAKES_SHOWN_MAX).join("; "),
+      mistakes.slice(0, ERRORS_LISTED_MAX).join("; "),
       "correct the file; docs/tasks/platforms.md has examples",
     );
   if (document.errors.length > 0)

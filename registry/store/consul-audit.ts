@@ -3,7 +3,7 @@
 // An operator's record has a copy under a second prefix, which churn of hosts and tasks cannot evict. Older servers ignore the copies.
 // The resources that are kept for undo have a third prefix, so that no read of the audit loads them.
 import * as z from "zod";
-import { isWanted } from "../../agent/api/operator/audit.ts";
+import { matchesAuditFilter } from "../../agent/api/operator/audit.ts";
 import {
   type ConsulClient,
   type KvOperation,
@@ -19,7 +19,7 @@ import {
   type AuditRecord,
   type AuditSearch,
   type AuditSpan,
-  KEPT_CHANGES_MAX,
+  UNDO_CHANGES_MAX,
 } from "./store.ts";
 
 /** Older versions' records are dropped, so that Consul's data stays bounded. The same number of operators' records is kept beside them. */
@@ -29,8 +29,8 @@ const INLINE_CHARS_MAX = 32_768;
 /** Every so many copies, a write also deletes the oldest ones. A transaction holds 64 operations. */
 const TRIM_EVERY = 32;
 const TRIMMED_MAX = 48;
-const KEPT_TRIMMED_MAX = 8;
-const AT_ONCE = 32;
+const UNDO_TRIMMED_MAX = 8;
+const CONCURRENT_WRITES = 32;
 /** Records that one request reads. */
 const READ_MAX = TRANSACTION_OPERATIONS_MAX;
 
@@ -66,16 +66,16 @@ interface AuditDeps {
 }
 
 export class ConsulAudit {
-  readonly #place: string;
-  readonly #copies: string;
-  readonly #kept: string;
+  readonly #recordsPrefix: string;
+  readonly #copiesPrefix: string;
+  readonly #undoPrefix: string;
   readonly #deps: AuditDeps;
   #copyCount = 0;
 
   constructor(prefix: string, deps: AuditDeps) {
-    this.#place = `${prefix}/audit/`;
-    this.#copies = `${prefix}/operators-audit/`;
-    this.#kept = `${prefix}/kept-edits/`;
+    this.#recordsPrefix = `${prefix}/audit/`;
+    this.#copiesPrefix = `${prefix}/operators-audit/`;
+    this.#undoPrefix = `${prefix}/kept-edits/`;
     this.#deps = deps;
   }
 
@@ -91,23 +91,23 @@ export class ConsulAudit {
         ? text
         : JSON.stringify({ parts: await this.#long(text, entry, attempt) });
     const old = version - AUDIT_VERSIONS_MAX;
-    const set = (place: string): KvOperation => {
-      const key = place + padded(version);
+    const set = (keyPrefix: string): KvOperation => {
+      const key = keyPrefix + padded(version);
       return { verb: "set", key, value: this.#deps.sealer.seal(key, stored) };
     };
     return [
-      set(this.#place),
-      ...(old > 0 ? [{ verb: "delete", key: this.#place + padded(old) } as const] : []),
-      ...(isRoutine(entry) ? [] : [set(this.#copies), ...(await this.#trim())]),
-      ...(sealedEdits === undefined ? [] : await this.#keep(sealedEdits, version)),
+      set(this.#recordsPrefix),
+      ...(old > 0 ? [{ verb: "delete", key: this.#recordsPrefix + padded(old) } as const] : []),
+      ...(isRoutine(entry) ? [] : [set(this.#copiesPrefix), ...(await this.#trim())]),
+      ...(sealedEdits === undefined ? [] : await this.#undoOperations(sealedEdits, version)),
     ];
   }
 
-  async #keep(sealedEdits: string, version: number): Promise<readonly KvOperation[]> {
+  async #undoOperations(sealedEdits: string, version: number): Promise<readonly KvOperation[]> {
     const { consul, sealer } = this.#deps;
-    const key = this.#kept + padded(version);
-    const older = (await consul.keysBelow(this.#kept)).filter((one) => one < key).sort();
-    const surplus = older.slice(0, 1 - KEPT_CHANGES_MAX).slice(0, KEPT_TRIMMED_MAX);
+    const key = this.#undoPrefix + padded(version);
+    const older = (await consul.keysBelow(this.#undoPrefix)).filter((one) => one < key).sort();
+    const surplus = older.slice(0, 1 - UNDO_CHANGES_MAX).slice(0, UNDO_TRIMMED_MAX);
     return [
       { verb: "set", key, value: sealer.seal(key, sealedEdits) },
       ...surplus.map((one) => ({ verb: "delete", key: one }) as const),
@@ -116,20 +116,22 @@ export class ConsulAudit {
 
   /** As Store.sealedEdits(). */
   sealedEdits(version: number): Promise<string | undefined> {
-    return this.#opened(this.#kept + padded(version));
+    return this.#opened(this.#undoPrefix + padded(version));
   }
 
   async #trim(): Promise<readonly KvOperation[]> {
     if (this.#copyCount++ % TRIM_EVERY !== 0) return [];
-    const keys = [...(await this.#deps.consul.keysBelow(this.#copies))].sort();
+    const keys = [...(await this.#deps.consul.keysBelow(this.#copiesPrefix))].sort();
     const surplus = keys.slice(0, -AUDIT_VERSIONS_MAX).slice(0, TRIMMED_MAX);
     return surplus.map((key) => ({ verb: "delete", key }));
   }
 
   /** The key of each version's record, or else of its copy. Oldest first. */
   async #keysAfter(version: number): Promise<string[]> {
-    const places = [this.#copies, this.#place];
-    const lists = await Promise.all(places.map((place) => this.#deps.consul.keysBelow(place)));
+    const keyPrefixes = [this.#copiesPrefix, this.#recordsPrefix];
+    const lists = await Promise.all(
+      keyPrefixes.map((keyPrefix) => this.#deps.consul.keysBelow(keyPrefix)),
+    );
     return [...new Map(lists.flat().map((key) => [versionOf(key), key]))]
       .filter(([one]) => one > version)
       .sort(([a], [b]) => a - b)
@@ -142,8 +144,8 @@ export class ConsulAudit {
     const recent = [
       ...new Set([ofOperators, entries].flatMap((some) => some.slice(-AUDIT_VERSIONS_MAX))),
     ];
-    for (let from = 0; from < recent.length; from += AT_ONCE) {
-      const some = recent.slice(from, from + AT_ONCE);
+    for (let from = 0; from < recent.length; from += CONCURRENT_WRITES) {
+      const some = recent.slice(from, from + CONCURRENT_WRITES);
       await Promise.all(
         some.map(async ({ whole, ...entry }) =>
           this.#deps.consul.transact(await this.operations((await whole?.()) ?? entry, attempt)),
@@ -159,7 +161,7 @@ export class ConsulAudit {
     for (let from = 0; from < keys.length && found.length < countMax; from += READ_MAX) {
       for (const entry of await this.#entries(keys.slice(from, from + READ_MAX))) {
         for (const record of recordsOf(entry, search).reverse())
-          if (isWanted(record, search)) found.push(record);
+          if (matchesAuditFilter(record, search)) found.push(record);
       }
     }
     return found.slice(0, countMax);
@@ -174,19 +176,19 @@ export class ConsulAudit {
   ): Promise<AuditSpan> {
     const keys = await this.#keysAfter(version);
     const records: AuditRecord[] = [];
-    const kept: [number, number][] = [];
-    for (let from = 0; from < keys.length && kept.length < versionsMax; ) {
-      const some = keys.slice(from, from + Math.min(READ_MAX, versionsMax - kept.length));
+    const ranges: [number, number][] = [];
+    for (let from = 0; from < keys.length && ranges.length < versionsMax; ) {
+      const some = keys.slice(from, from + Math.min(READ_MAX, versionsMax - ranges.length));
       from += some.length;
       for (const entry of await this.#entries(some)) {
-        kept.push([entry.version, entry.version]);
+        ranges.push([entry.version, entry.version]);
         for (const record of recordsOf(entry, detail)) records.push(record);
       }
     }
     return {
       records,
-      kept,
-      isLast: kept.length < versionsMax,
+      ranges,
+      isLast: ranges.length < versionsMax,
       wholeFrom: latest > AUDIT_VERSIONS_MAX ? latest - AUDIT_VERSIONS_MAX + 1 : undefined,
     };
   }
@@ -194,7 +196,7 @@ export class ConsulAudit {
   /** Removes the parts of records that are dropped already. */
   async sweep(version: number): Promise<void> {
     const names = await this.#deps.parts.names("audit-part");
-    const copied = new Set((await this.#deps.consul.keysBelow(this.#copies)).map(versionOf));
+    const copied = new Set((await this.#deps.consul.keysBelow(this.#copiesPrefix)).map(versionOf));
     const old = names.filter(
       (name) => numberOf(name) <= version - AUDIT_VERSIONS_MAX && !copied.has(numberOf(name)),
     );

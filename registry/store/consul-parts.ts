@@ -12,7 +12,7 @@ import {
 } from "./consul-pages.ts";
 
 /** Parts that are asked for or written at once. */
-const AT_ONCE = 16;
+const PARTS_AT_ONCE = 16;
 
 export type PartKind = "page" | "audit-part";
 
@@ -31,7 +31,7 @@ export class ConsulParts {
       part,
       named: { name: `${name}-${i}`, sha256: sha256Of(part) },
     }));
-    await atOnce(parts, ({ part, named }) =>
+    await forEachConcurrently(parts, ({ part, named }) =>
       this.#consul.putKey(this.#key(kind, named.name), part),
     );
     return parts.map(({ named }) => named);
@@ -40,7 +40,7 @@ export class ConsulParts {
   /** Undefined: a part is gone or is not what was written. */
   async read(kind: PartKind, parts: readonly PartName[]): Promise<string | undefined> {
     const texts = new Map<string, string>();
-    await atOnce(parts, async ({ name, sha256 }) => {
+    await forEachConcurrently(parts, async ({ name, sha256 }) => {
       const { value } = await this.#consul.getKey(this.#key(kind, name));
       if (value !== undefined && sha256Of(value.value) === sha256) texts.set(name, value.value);
     });
@@ -55,8 +55,8 @@ export class ConsulParts {
   ): Promise<(string | undefined)[]> {
     const keys = lists.flat().map(({ name }) => this.#key(kind, name));
     const texts = new Map<string, string>();
-    for (let from = 0; from < keys.length; from += AT_ONCE)
-      for (const [key, text] of await this.#consul.getKeys(keys.slice(from, from + AT_ONCE)))
+    for (let from = 0; from < keys.length; from += PARTS_AT_ONCE)
+      for (const [key, text] of await this.#consul.getKeys(keys.slice(from, from + PARTS_AT_ONCE)))
         texts.set(key, text);
     return lists.map((parts) => {
       const found = parts.flatMap(({ name, sha256 }) => {
@@ -75,11 +75,11 @@ export class ConsulParts {
   ): Promise<ReadonlyMap<number, Bucket> | undefined> {
     const buckets = new Map<number, Bucket>();
     let isWhole = true;
-    await atOnce(Object.entries(head.pages), async ([text, parts]) => {
+    await forEachConcurrently(Object.entries(head.pages), async ([text, parts]) => {
       const number = Number(text);
-      const held = known.get(number);
-      if (held !== undefined && namesOf(before.pages[text]) === namesOf(parts)) {
-        buckets.set(number, held);
+      const cached = known.get(number);
+      if (cached !== undefined && namesOf(before.pages[text]) === namesOf(parts)) {
+        buckets.set(number, cached);
         return;
       }
       const page = await this.read("page", parts);
@@ -110,8 +110,8 @@ export class ConsulParts {
   }
 
   async names(kind: PartKind): Promise<readonly string[]> {
-    const place = this.#key(kind, "");
-    return (await this.#consul.keysBelow(place)).map((key) => key.slice(place.length));
+    const keyPrefix = this.#key(kind, "");
+    return (await this.#consul.keysBelow(keyPrefix)).map((key) => key.slice(keyPrefix.length));
   }
 
   #key(kind: PartKind, name: string): string {
@@ -123,13 +123,13 @@ const namesOf = (parts: readonly PartName[] | undefined): string =>
   (parts ?? []).map(({ name }) => name).join(" ");
 
 /** Runs a few at a time. */
-export async function atOnce<T>(
+export async function forEachConcurrently<T>(
   items: readonly T[],
   run: (item: T) => Promise<void>,
 ): Promise<void> {
   const left = [...items].reverse();
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
   };
-  await Promise.all(Array.from({ length: Math.min(AT_ONCE, items.length) }, lane));
+  await Promise.all(Array.from({ length: Math.min(PARTS_AT_ONCE, items.length) }, worker));
 }

@@ -10,7 +10,7 @@ import {
   type Access,
   type AccessChange,
   type Commit,
-  DEAD_TOKEN_KEPT_MS,
+  DEAD_TOKEN_RETENTION_MS,
   keyOf,
   keyText,
   type MeshState,
@@ -74,5 +74,5 @@ export const forgetDeadTokens = (
   nowMs: number,
 ): RowChange[] =>
   [...tokens.values()]
-    .filter(({ expiresAtMs }) => expiresAtMs < nowMs - DEAD_TOKEN_KEPT_MS)
+    .filter(({ expiresAtMs }) => expiresAtMs < nowMs - DEAD_TOKEN_RETENTION_MS)
     .map(({ secretSha256 }) => ["token", secretSha256, undefined]);

@@ -16,7 +16,7 @@ import {
   type RowChange,
   writeBucket,
 } from "./consul-pages.ts";
-import { atOnce, ConsulParts } from "./consul-parts.ts";
+import { ConsulParts, forEachConcurrently } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { Sealer } from "./seal.ts";
 import {
@@ -47,11 +47,11 @@ export interface ConsulStoreConfig {
   /** What this server saw last, if it ran before: a Consul that holds less lost it. */
   readonly seen?: Position | undefined;
   /** The first state of a mesh where Consul holds none; default: an empty one. May throw: then no mesh begins. */
-  readonly first?: () => Beginning;
+  readonly first?: () => InitialState;
 }
 
 /** A mesh that was kept elsewhere. */
-export interface Beginning {
+export interface InitialState {
   readonly position: Position;
   readonly rows: readonly RowChange[];
   /** Oldest first. */
@@ -86,10 +86,10 @@ export class ConsulState {
   readonly #deps: ConsulStoreDeps;
   readonly #listeners = new Set<() => void>();
   #loaded: Loaded;
-  #turn: Promise<unknown> = Promise.resolve();
+  #serial: Promise<unknown> = Promise.resolve();
   #stopWatching: () => void = () => undefined;
   /** Why writes would fail now, as last seen; undefined: nothing known against them. */
-  #trouble: Error | undefined;
+  #lastError: Error | undefined;
 
   private constructor(config: ConsulStoreConfig, deps: ConsulStoreDeps) {
     this.#headKey = `${config.prefix}/head`;
@@ -108,8 +108,8 @@ export class ConsulState {
   /** Reads what Consul holds, or begins anew where it never held anything. Throws StoreUnavailable. */
   static async open(config: ConsulStoreConfig, deps: ConsulStoreDeps): Promise<ConsulState> {
     const state = new ConsulState(config, deps);
-    await named(state.#begin(config), "the config server cannot start");
-    state.#follow();
+    await withStoreErrors(state.#initialize(config), "the config server cannot start");
+    state.#startWatch();
     return state;
   }
 
@@ -118,16 +118,16 @@ export class ConsulState {
   }
 
   audit(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
-    return named(this.#audit.read(countMax, search), "the audit cannot be read");
+    return withStoreErrors(this.#audit.read(countMax, search), "the audit cannot be read");
   }
 
   auditAfter(version: number, versionsMax: number, detail: AuditDetail): Promise<AuditSpan> {
     const read = this.#audit.readAfter(version, versionsMax, this.#loaded.head.version, detail);
-    return named(read, "the audit cannot be read");
+    return withStoreErrors(read, "the audit cannot be read");
   }
 
   sealedEdits(version: number): Promise<string | undefined> {
-    return named(this.#audit.sealedEdits(version), "the audit cannot be read");
+    return withStoreErrors(this.#audit.sealedEdits(version), "the audit cannot be read");
   }
 
   onForeignWrite(listener: () => void): () => void {
@@ -137,11 +137,11 @@ export class ConsulState {
 
   async close(): Promise<void> {
     this.#stopWatching();
-    await this.#turn.catch(() => undefined); // its caller was told
+    await this.#serial.catch(() => undefined); // its caller was told
     this.#deps.consul.close();
   }
 
-  async #begin(config: ConsulStoreConfig): Promise<void> {
+  async #initialize(config: ConsulStoreConfig): Promise<void> {
     const { replaceEpoch, seen } = config;
     let isSettled = replaceEpoch !== true;
     for (let attempt = 0; attempt < WRITE_ATTEMPTS_MAX; attempt++) {
@@ -166,11 +166,13 @@ export class ConsulState {
     hasMesh: boolean,
   ): Promise<boolean> {
     const before = this.#loaded.head;
-    if (hasMesh) return this.#swing({ ...before, epoch: Math.max(before.epoch + 1, epoch) }, []);
-    if (replaceEpoch === true || first === undefined) return this.#swing({ ...before, epoch }, []);
+    if (hasMesh)
+      return this.#commitHead({ ...before, epoch: Math.max(before.epoch + 1, epoch) }, []);
+    if (replaceEpoch === true || first === undefined)
+      return this.#commitHead({ ...before, epoch }, []);
     const { position, rows, audit } = first();
     await this.#audit.adopt(audit, randomBytes(12).toString("hex"));
-    return this.#swing(position, rows);
+    return this.#commitHead(position, rows);
   }
 
   /** What Consul holds must not be less than what this server knew. */
@@ -190,18 +192,18 @@ export class ConsulState {
   write<T, E extends string>(
     compute: (loaded: Loaded) => Result<Write<T>, E>,
   ): Promise<Result<T, E>> {
-    return this.#oneAtATime(() => named(this.#tryWrite(compute), "nothing was stored"));
+    return this.#oneAtATime(() => withStoreErrors(this.#tryWrite(compute), "nothing was stored"));
   }
 
   /** As write(), and writes nothing. */
-  judge<T, E extends string>(compute: (loaded: Loaded) => Result<T, E>): Promise<Result<T, E>> {
-    const judged = compute(this.#loaded);
-    if (judged.ok) return Promise.resolve(judged);
+  validate<T, E extends string>(compute: (loaded: Loaded) => Result<T, E>): Promise<Result<T, E>> {
+    const result = compute(this.#loaded);
+    if (result.ok) return Promise.resolve(result);
     const again = async () => {
       await this.#refresh(); // or it was told of what is newer while this waited for its turn
       return compute(this.#loaded);
     };
-    return this.#oneAtATime(() => named(again(), "nothing was stored"));
+    return this.#oneAtATime(() => withStoreErrors(again(), "nothing was stored"));
   }
 
   async #tryWrite<T, E extends string>(
@@ -219,7 +221,7 @@ export class ConsulState {
       const { rows, audit, value } = computed.value;
       const before = this.#loaded.head;
       const version = before.version + (audit === undefined ? 0 : 1);
-      if (await this.#swing({ ...before, version }, rows, audit))
+      if (await this.#commitHead({ ...before, version }, rows, audit))
         return ok(value({ epoch: before.epoch, version }));
       await this.#refresh();
       isFresh = true;
@@ -228,7 +230,7 @@ export class ConsulState {
   }
 
   /** Writes pages, then the head that names them; false: another server's head came first. */
-  async #swing(
+  async #commitHead(
     position: Position,
     rows: readonly RowChange[],
     audit?: Write<unknown>["audit"],
@@ -238,7 +240,7 @@ export class ConsulState {
     const sequence = before.sequence + 1;
     const changed = changedBuckets(buckets, rows);
     const pages = { ...before.pages };
-    await atOnce([...changed], async ([number, bucket]) => {
+    await forEachConcurrently([...changed], async ([number, bucket]) => {
       const name = `${padded(sequence)}-${attempt}-${number}`;
       pages[number] = await this.#parts.write("page", name, writeBucket(bucket));
     });
@@ -304,29 +306,29 @@ export class ConsulState {
     return true;
   }
 
-  #follow(): void {
+  #startWatch(): void {
     this.#stopWatching = watch(
       {
         read: (blocking) => this.#deps.consul.getKey(this.#headKey, blocking),
-        onValue: (entry) => this.#oneAtATime(() => this.#see(entry)),
-        onFailure: (cause) => this.#note(cause),
+        onValue: (entry) => this.#oneAtATime(() => this.#onHeadChanged(entry)),
+        onFailure: (cause) => this.#onWatchFailure(cause),
         intervalMinMs: 0,
       },
       this.#deps,
     );
   }
 
-  async #see(entry: Entry | undefined): Promise<void> {
+  async #onHeadChanged(entry: Entry | undefined): Promise<void> {
     if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
     if (entry.modifyIndex > this.#loaded.modifyIndex) await this.#adopt(entry);
-    if (this.#trouble !== undefined)
+    if (this.#lastError !== undefined)
       this.#deps.log.info("Consul answers again", { version: this.#loaded.head.version });
-    this.#trouble = undefined;
+    this.#lastError = undefined;
   }
 
-  #note(cause: Error): void {
-    if (this.#trouble?.message === cause.message) return;
-    this.#trouble = cause;
+  #onWatchFailure(cause: Error): void {
+    if (this.#lastError?.message === cause.message) return;
+    this.#lastError = cause;
     this.#deps.log.error(
       "Consul is not to be had: agents keep what they have, changes are refused",
       { cause: cause.message, next: "next" in cause ? String(cause.next) : undefined },
@@ -374,8 +376,8 @@ export class ConsulState {
   }
 
   #oneAtATime<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(task);
-    this.#turn = done.then(
+    const done = this.#serial.then(task);
+    this.#serial = done.then(
       () => undefined,
       () => undefined, // Its caller is told.
     );
@@ -388,14 +390,14 @@ const isBefore = (a: Position, b: Position): boolean =>
 
 /** Names in `pages` that `others` lacks. */
 function partsNotIn(pages: Head["pages"], others: Head["pages"]): string[] {
-  const kept = new Set(Object.values(others).flatMap((parts) => parts.map(({ name }) => name)));
+  const retained = new Set(Object.values(others).flatMap((parts) => parts.map(({ name }) => name)));
   return Object.values(pages)
     .flatMap((parts) => parts.map(({ name }) => name))
-    .filter((name) => !kept.has(name));
+    .filter((name) => !retained.has(name));
 }
 
 /** A failure of Consul's as the caller is to hear it: what it means for him, and what he does next. */
-async function named<T>(work: Promise<T>, meaning: string): Promise<T> {
+async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T> {
   try {
     return await work;
   } catch (cause) {

@@ -11,7 +11,7 @@ import { AUDIT_VERSIONS_MAX } from "./consul-audit.ts";
 import { padded } from "./consul-pages.ts";
 import type { ConsulStoreConfig } from "./consul-state.ts";
 import { Sealer } from "./seal.ts";
-import { type Commit, KEPT_CHANGES_MAX, StoreUnavailable } from "./store.ts";
+import { type Commit, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
 
 const SEAL_KEY = new Uint8Array(32).fill(7);
 let server: TestConsul;
@@ -58,9 +58,9 @@ const namesIn = async (store: ConsulStore) =>
 test("what one server wrote is seen by another, which is told, and is there after both restart", async () => {
   const prefix = newPrefix();
   const [first, second] = [await open(prefix), await open(prefix)];
-  const told = new Promise<void>((resolve) => second.onForeignWrite(resolve));
+  const notified = new Promise<void>((resolve) => second.onForeignWrite(resolve));
   await first.commit(put(0, "a"));
-  await told;
+  await notified;
   expect(await namesIn(second)).toEqual(["a"]);
   expect(await second.commit(put(1, "b"))).toMatchObject({ ok: true, value: { version: 2 } });
   await first.close();
@@ -90,11 +90,11 @@ test("servers see each other's last text, and none of a server that ended", asyn
 test("two servers that write at once never lose each other's changes", async () => {
   const prefix = newPrefix();
   const stores = [await open(prefix), await open(prefix)];
-  const write = async (store: ConsulStore, lane: number): Promise<void> => {
+  const write = async (store: ConsulStore, writer: number): Promise<void> => {
     for (let i = 0; i < 20; i++) {
       for (;;) {
         const { version } = await store.position();
-        if ((await store.commit(put(version, `w${lane}-${i}`))).ok) break;
+        if ((await store.commit(put(version, `w${writer}-${i}`))).ok) break;
       }
     }
   };
@@ -154,7 +154,7 @@ test("pages that a dead writer left are swept at the next start, and no page tha
   const underWay = `${prefix}/page/000000000099-alive-0-0`;
   for (const key of [left, underWay]) await server.putText(key, "x");
   const again = await open(prefix);
-  const keys = await server.ask<string[]>("GET", `/v1/kv/${prefix}/page/?keys`);
+  const keys = await server.request<string[]>("GET", `/v1/kv/${prefix}/page/?keys`);
   expect(keys).not.toContain(left);
   expect(keys).toContain(underWay);
   expect(await namesIn(again)).toEqual(["a", "b", "c"]);
@@ -166,14 +166,14 @@ test("overwritten pages do not pile up", async () => {
   const store = await open(prefix);
   for (let version = 0; version < 10; version++) await store.commit(put(version, "a"));
   await store.close();
-  expect(await server.ask<string[]>("GET", `/v1/kv/${prefix}/page/?keys`)).toHaveLength(1);
+  expect(await server.request<string[]>("GET", `/v1/kv/${prefix}/page/?keys`)).toHaveLength(1);
 });
 
 test("what somebody else wrote over the mesh's state is not believed, by a running server nor a starting one", async () => {
   const prefix = newPrefix();
   const store = await open(prefix);
   await store.commit(put(0, "a"));
-  const [{ Value }] = await server.ask<[{ Value: string }]>("GET", `/v1/kv/${prefix}/head`);
+  const [{ Value }] = await server.request<[{ Value: string }]>("GET", `/v1/kv/${prefix}/head`);
   const forged = Buffer.from(Value, "base64").toString().replace('"version":1', '"version":9');
   expect(forged).toContain('"version":9');
   await server.putText(`${prefix}/head`, forged);
@@ -188,7 +188,7 @@ test("a page that is not what was written is not believed", async () => {
   const store = await open(prefix);
   await store.commit(put(0, "a"));
   await store.close();
-  const [page] = await server.ask<string[]>("GET", `/v1/kv/${prefix}/page/?keys`);
+  const [page] = await server.request<string[]>("GET", `/v1/kv/${prefix}/page/?keys`);
   await server.putText(page ?? "", "[]");
   await expect(open(prefix)).rejects.toThrow("are missing in Consul");
 });
@@ -285,7 +285,7 @@ test("a read of the audit asks Consul for many versions at once, and leaves out 
 
 test("the kept resources are bounded", async () => {
   const [prefix, { consul }, sealer] = [newPrefix(), deps(), new Sealer(SEAL_KEY)];
-  for (let from = 1; from <= KEPT_CHANGES_MAX; from += 50)
+  for (let from = 1; from <= UNDO_CHANGES_MAX; from += 50)
     await consul.transact(
       Array.from({ length: 50 }, (_, i) => {
         const key = `${prefix}/kept-edits/${padded(from + i)}`;
@@ -293,7 +293,7 @@ test("the kept resources are bounded", async () => {
       }),
     );
   consul.close();
-  const position = { epoch: 7, version: KEPT_CHANGES_MAX };
+  const position = { epoch: 7, version: UNDO_CHANGES_MAX };
   await expectBoundOfKeptEdits(
     await open(prefix, { first: () => ({ position, rows: [], audit: [] }) }),
   );
@@ -302,20 +302,20 @@ test("the kept resources are bounded", async () => {
 if (process.env["IRONMESH_TIER"] === "full")
   test("the copies of operators' records are bounded", async () => {
     const [prefix, { consul }] = [newPrefix(), deps()];
-    const place = `${prefix}/operators-audit/`;
+    const keyPrefix = `${prefix}/operators-audit/`;
     for (let from = 0; from < AUDIT_VERSIONS_MAX + 40; from += 40)
       await consul.transact(
         Array.from({ length: 40 }, (_, i) => ({
           verb: "set",
-          key: place + padded(from + i),
+          key: keyPrefix + padded(from + i),
           value: "old",
         })),
       );
     const position = { epoch: 7, version: 2 * AUDIT_VERSIONS_MAX };
     const store = await open(prefix, { first: () => ({ position, rows: [], audit: [] }) });
     await store.commit(put(position.version, "a"));
-    const keys = [...(await consul.keysBelow(place))].sort();
-    expect([keys.length, keys[0]]).toEqual([AUDIT_VERSIONS_MAX + 1, place + padded(40)]);
+    const keys = [...(await consul.keysBelow(keyPrefix))].sort();
+    expect([keys.length, keys[0]]).toEqual([AUDIT_VERSIONS_MAX + 1, keyPrefix + padded(40)]);
     await store.close();
     consul.close();
   });

@@ -2,7 +2,7 @@
 // as Consul's; writes compare-and-set, so a write computed from an older state fails and never overwrites. With Consul away reads
 // go on from what was seen last, writes are refused.
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { ConsulBoard } from "./consul-board.ts";
+import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
 import { forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
 import { ConsulState, type ConsulStoreConfig, type ConsulStoreDeps } from "./consul-state.ts";
@@ -16,8 +16,8 @@ import type {
   AuditRecord,
   AuditSearch,
   AuditSpan,
-  BoardTopic,
   Commit,
+  ExchangeTopic,
   HostRecord,
   JoinVerdict,
   MeshState,
@@ -31,11 +31,11 @@ import type {
 
 export class ConsulStore implements Store {
   readonly #state: ConsulState;
-  readonly #boards: Readonly<Record<BoardTopic, ConsulBoard>>;
+  readonly #exchanges: Readonly<Record<ExchangeTopic, ConsulExchange>>;
 
-  private constructor(state: ConsulState, boardOf: (topic: BoardTopic) => ConsulBoard) {
+  private constructor(state: ConsulState, exchangeOf: (topic: ExchangeTopic) => ConsulExchange) {
     this.#state = state;
-    this.#boards = { board: boardOf("board"), servers: boardOf("servers") };
+    this.#exchanges = { board: exchangeOf("board"), servers: exchangeOf("servers") };
   }
 
   /** Reads what Consul holds, or begins anew where it never held anything. Throws StoreUnavailable. */
@@ -44,7 +44,7 @@ export class ConsulStore implements Store {
     const sealer = new Sealer(config.sealKey);
     return new ConsulStore(
       state,
-      (topic) => new ConsulBoard(config.prefix, topic, { ...deps, sealer }),
+      (topic) => new ConsulExchange(config.prefix, topic, { ...deps, sealer }),
     );
   }
 
@@ -98,7 +98,7 @@ export class ConsulStore implements Store {
   }
 
   checkToken(use: TokenUse): Promise<JoinVerdict> {
-    return this.#state.judge(({ tables }) => joinsIn(tables, [use]).verdicts[0] as JoinVerdict);
+    return this.#state.validate(({ tables }) => joinsIn(tables, [use]).verdicts[0] as JoinVerdict);
   }
 
   async useToken(use: TokenUse): Promise<JoinVerdict> {
@@ -167,12 +167,12 @@ export class ConsulStore implements Store {
     return this.#state.onForeignWrite(listener);
   }
 
-  exchange(text: string, topic: BoardTopic = "board"): Promise<readonly string[]> {
-    return this.#boards[topic].exchange(text);
+  exchange(text: string, topic: ExchangeTopic = "board"): Promise<readonly string[]> {
+    return this.#exchanges[topic].exchange(text);
   }
 
   async close(): Promise<void> {
-    await Promise.all(Object.values(this.#boards).map((board) => board.end()));
+    await Promise.all(Object.values(this.#exchanges).map((exchange) => exchange.end()));
     await this.#state.close();
   }
 }

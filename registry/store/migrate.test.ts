@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { migrateServer } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
@@ -48,7 +48,9 @@ const PATHS = ["/v1/resources", "/v1/tokens", "/v1/operators", "/v1/audit?limit=
 const contents = (registry: Registry, operator: string) =>
   Promise.all(
     PATHS.map(async (path) => {
-      const { status, body } = await ask<object>(registry, "GET", path, undefined, { operator });
+      const { status, body } = await apiRequest<object>(registry, "GET", path, undefined, {
+        operator,
+      });
       expect({ path, status }).toEqual({ path, status: 200 });
       return body;
     }),
@@ -67,10 +69,14 @@ test("a mesh moves to Consul whole, and neither store begins an empty one beside
     });
     for (const names of [["a", "b"], ["c"]]) {
       const body = { documents: names.map(policy) };
-      expect((await ask(registry, "POST", "/v1/apply", body, { operator })).status).toBe(200);
+      expect((await apiRequest(registry, "POST", "/v1/apply", body, { operator })).status).toBe(
+        200,
+      );
     }
     const token = { host: "vm-1", serviceAccounts: ["default/web"], ttlSeconds: 3_600 };
-    expect((await ask(registry, "POST", "/v1/tokens", token, { operator })).status).toBe(200);
+    expect((await apiRequest(registry, "POST", "/v1/tokens", token, { operator })).status).toBe(
+      200,
+    );
     await expect(migrate()).rejects.toThrow("is in use");
     return contents(registry, operator);
   });
@@ -79,7 +85,7 @@ test("a mesh moves to Consul whole, and neither store begins an empty one beside
   expect(await migrate()).toMatchObject({ version: 3, resources: 3, hosts: 0 });
   expect(await withServer(true, contents)).toEqual(before);
   const undone = await withServer(true, (registry, operator) =>
-    ask(registry, "POST", "/v1/changes/2/undo?dryRun=1", {}, { operator }),
+    apiRequest(registry, "POST", "/v1/changes/2/undo?dryRun=1", {}, { operator }),
   );
   expect(undone.body).toMatchObject({ results: [{ change: "deleted" }] });
   await expect(migrate()).rejects.toThrow("already holds this mesh, at version 3");

@@ -4,43 +4,46 @@ import { existsSync } from "node:fs";
 import { auditLine } from "./audit-line.ts";
 import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
 import { rowsOfMesh } from "./consul-rows.ts";
-import type { Beginning, ConsulStoreDeps } from "./consul-state.ts";
+import type { ConsulStoreDeps, InitialState } from "./consul-state.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
 import type { AuditRecord, Store } from "./store.ts";
 
-export interface Moved {
+export interface MigrationSummary {
   readonly version: number;
   readonly resources: number;
   readonly hosts: number;
 }
 
 /** Before anything is opened, which would make what is not there. */
-export function refuseNothing(stateDir: string): void {
+export function requireEmbeddedStore(stateDir: string): void {
   const path = embeddedFile(stateDir);
   if (!existsSync(path))
-    throw advising(`there is no mesh to move: ${path} does not exist`, "name its --state-dir");
+    throw errorWithHint(`there is no mesh to move: ${path} does not exist`, "name its --state-dir");
 }
 
 /** Throws when a server still uses the embedded store, and when Consul holds a mesh already. */
-export async function moveToConsul(
+export async function migrateToConsul(
   options: Omit<ConsulStoreOptions, "first" | "replaceEpoch">,
   deps: Omit<ConsulStoreDeps, "consul" | "random">,
-): Promise<Moved> {
+): Promise<MigrationSummary> {
   const { stateDir, epoch, url } = options;
   const embedded = openSqlite(embeddedFile(stateDir), epoch, false); // locked until the end, so that no server changes it meanwhile
   try {
-    const first = await beginningOf(embedded);
+    const first = await initialStateOf(embedded);
     let hasMoved = false;
-    const begin = (): Beginning => {
+    const initialState = (): InitialState => {
       hasMoved = true;
       return first;
     };
-    const consul = await openConsulStore({ ...options, replaceEpoch: false, first: begin }, deps);
+    const consul = await openConsulStore(
+      { ...options, replaceEpoch: false, first: initialState },
+      deps,
+    );
     const { resources, hosts, version } = await consul.state();
     await consul.close();
     if (hasMoved) return { version, resources: resources.length, hosts: hosts.length };
-    throw advising(
+    throw errorWithHint(
       `Consul at ${url} already holds this mesh, at version ${version}: nothing was moved`,
       "start the server with --registry consul; or, to replace what is there, first `consul kv delete -recurse ironmesh/`",
     );
@@ -49,7 +52,7 @@ export async function moveToConsul(
   }
 }
 
-async function beginningOf(store: Store): Promise<Beginning> {
+async function initialStateOf(store: Store): Promise<InitialState> {
   const state = await store.state();
   const { epoch, version } = state;
   return {
@@ -62,8 +65,8 @@ async function beginningOf(store: Store): Promise<Beginning> {
 /** Oldest first. Only the sentences of the whole audit are in memory at once. */
 async function auditOf(store: Store): Promise<AdoptedEntry[]> {
   const all = (await store.audit(Number.MAX_SAFE_INTEGER)).toReversed();
-  return [...Map.groupBy(all, ({ version }) => version)].map(([version, sentences]) => ({
-    ...entryOf(sentences),
+  return [...Map.groupBy(all, ({ version }) => version)].map(([version, summaries]) => ({
+    ...entryOf(summaries),
     async whole() {
       const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
       return { ...entryOf(records), sealedEdits: await store.sealedEdits(version) };
@@ -77,5 +80,5 @@ function entryOf(records: readonly AuditRecord[]): AuditEntry {
   return { version, who, atMs, what: records.map(({ what, changes }) => auditLine(what, changes)) };
 }
 
-const advising = (message: string, next: string): Error =>
+const errorWithHint = (message: string, next: string): Error =>
   Object.assign(new Error(message), { next });

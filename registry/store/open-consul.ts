@@ -5,7 +5,7 @@ import * as z from "zod";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
-import { type Beginning, type ConsulStoreDeps, PREFIX_DEFAULT } from "./consul-state.ts";
+import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
 import { type Position, type Store, StoreUnavailable } from "./store.ts";
 
@@ -23,7 +23,7 @@ export interface ConsulStoreOptions extends ConsulAccess {
   readonly replaceEpoch: boolean;
   readonly sealKey: Uint8Array;
   /** A mesh that moves here, where Consul holds none yet. */
-  readonly first?: () => Beginning;
+  readonly first?: () => InitialState;
 }
 
 export function openConsulClient({ url, tokenFile, caFile }: ConsulAccess): ConsulClient {
@@ -47,7 +47,7 @@ export async function openConsulStore(
       {
         ...{ prefix: PREFIX_DEFAULT, epoch, replaceEpoch, sealKey },
         ...(options.first === undefined
-          ? { seen: readSeen(note), first: () => beginEmpty(options) }
+          ? { seen: readSeen(note), first: () => emptyInitialState(options) }
           : { first: options.first }),
       },
       { ...deps, consul, random },
@@ -61,7 +61,7 @@ export async function openConsulStore(
 }
 
 /** A mesh that is still in the embedded store does not begin anew in Consul. */
-function beginEmpty({ stateDir, url, epoch }: ConsulStoreOptions): Beginning {
+function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): InitialState {
   const embedded = embeddedFile(stateDir);
   if (!existsSync(embedded)) return { position: { epoch, version: 0 }, rows: [], audit: [] };
   throw new StoreUnavailable(

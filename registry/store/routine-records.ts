@@ -3,7 +3,7 @@
 /** Tokens' names have no slash. `server/root` is an operator: root on the server's own machine. */
 const MACHINE = /^(?:host\/|server\/(?!root$))/;
 /** The server moves Rollouts under a name that an operator could have too. */
-const ROLLOUT_KEEPER = "rollout";
+const ROLLOUT_AUTHOR = "rollout";
 /** A join names the token's creator, and Consul's catalog has a name that an operator could have too. */
 const ROUTINE_LINE = /^(?:join host|discover|forget) /;
 
@@ -17,5 +17,5 @@ export const isRoutine = ({
 }): boolean =>
   MACHINE.test(who) ||
   what.every(
-    (line) => ROUTINE_LINE.test(line) || (who === ROLLOUT_KEEPER && line.startsWith("Rollout ")),
+    (line) => ROUTINE_LINE.test(line) || (who === ROLLOUT_AUTHOR && line.startsWith("Rollout ")),
   );

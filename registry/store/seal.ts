@@ -13,19 +13,19 @@ export class Sealer {
   }
 
   /** `place`: the key it will lie under, so that one sealed text cannot stand in for another. */
-  seal(place: string, text: string): string {
-    return `${this.#mark(place, text).toString("hex")} ${text}`;
+  seal(kvKey: string, text: string): string {
+    return `${this.#mac(kvKey, text).toString("hex")} ${text}`;
   }
 
   /** Undefined: not sealed by us, or for another place. */
-  open(place: string, sealed: string): string | undefined {
+  open(kvKey: string, sealed: string): string | undefined {
     const text = sealed.slice(SEAL_CHARS + 1);
     const claimed = Buffer.from(sealed.slice(0, SEAL_CHARS), "hex");
-    const mark = this.#mark(place, text);
-    return claimed.length === mark.length && timingSafeEqual(claimed, mark) ? text : undefined;
+    const mac = this.#mac(kvKey, text);
+    return claimed.length === mac.length && timingSafeEqual(claimed, mac) ? text : undefined;
   }
 
-  #mark(place: string, text: string): Buffer {
-    return createHmac("sha256", this.#key).update(`${place}\n`).update(text).digest();
+  #mac(kvKey: string, text: string): Buffer {
+    return createHmac("sha256", this.#key).update(`${kvKey}\n`).update(text).digest();
   }
 }

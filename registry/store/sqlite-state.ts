@@ -108,10 +108,10 @@ const resourceOf = ({ document, revision }: Row): StoredResource => ({
 });
 
 function allocationOf({ service, idx, freed_at_ms: freedAtMs, source }: Row): Allocation {
-  const held = {
+  const allocation = {
     service: service as string,
     index: idx as number,
     ...(source === null ? {} : { source: source as string }),
   };
-  return freedAtMs === null ? held : { ...held, freedAtMs: freedAtMs as number };
+  return freedAtMs === null ? allocation : { ...allocation, freedAtMs: freedAtMs as number };
 }

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
 import { SqliteStore } from "./sqlite.ts";
-import { KEPT_CHANGES_MAX } from "./store.ts";
+import { UNDO_CHANGES_MAX } from "./store.ts";
 
 storeContract(() => Promise.resolve(new SqliteStore({ path: ":memory:", epoch: 7 })));
 
@@ -19,7 +19,7 @@ async function inDirectory(run: (path: string) => Promise<void>): Promise<void> 
 
 test("the kept resources are bounded", async () => {
   const store = new SqliteStore({ path: ":memory:", epoch: 7 });
-  for (let expectVersion = 0; expectVersion < KEPT_CHANGES_MAX; expectVersion++)
+  for (let expectVersion = 0; expectVersion < UNDO_CHANGES_MAX; expectVersion++)
     await store.commit({
       ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
       ...{ putDiscovered: [], removeDiscovered: [], expectVersion },

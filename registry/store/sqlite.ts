@@ -30,12 +30,12 @@ import type {
   TokenUse,
 } from "./store.ts";
 import {
-  DEAD_TOKEN_KEPT_MS,
+  DEAD_TOKEN_RETENTION_MS,
   hostOfUse,
-  KEPT_CHANGES_MAX,
   keyOf,
   keyText,
   tableOfService,
+  UNDO_CHANGES_MAX,
 } from "./store.ts";
 
 /** The store keeps this many audit lines, rounded up to whole versions, and as many lines of operators beside them. */
@@ -73,14 +73,14 @@ create table if not exists task (name text primary key, record text not null) st
 const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer primary key autoincrement, version integer not null,
   at_ms integer not null, who text not null, what text not null) strict;`;
 /** Older servers ignore the table, and maintain the indexes. These spare each read a scan and a sort of the whole audit. */
-const KEPT_EDITS = `
+const UNDO_TABLES = `
 create table if not exists kept_edits (version integer primary key, sealed text not null) strict;
 create index if not exists audit_version on audit (version);
 create index if not exists operators_audit_version on operators_audit (version);
 `;
 /** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
-const SENTENCE = "substr(what, 1, instr(what || ?1, ?1) - 1)";
-const AUDIT_COLUMNS = `id, version, at_ms, who, iif(?2, what, ${SENTENCE}) as line`;
+const SUMMARY = "substr(what, 1, instr(what || ?1, ?1) - 1)";
+const AUDIT_COLUMNS = `id, version, at_ms, who, iif(?2, what, ${SUMMARY}) as line`;
 const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
   union all select * from audit)`;
 
@@ -138,7 +138,7 @@ export class SqliteStore implements Store {
       this.#db.exec(SECRETS);
       this.#db.exec(SOURCES);
       this.#db.exec(OPERATORS_AUDIT);
-      this.#db.exec(KEPT_EDITS);
+      this.#db.exec(UNDO_TABLES);
       this.#db.exec(GROUP_INDEX);
       this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
@@ -166,7 +166,7 @@ export class SqliteStore implements Store {
       this.#writeAllocations(change.putAllocations);
       this.#writeDiscovered(change);
       this.#record(change, version);
-      if (change.sealedEdits !== undefined) this.#keepEdits(change.sealedEdits, version);
+      if (change.sealedEdits !== undefined) this.#saveEdits(change.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
       return ok(this.#position());
     });
@@ -228,16 +228,16 @@ export class SqliteStore implements Store {
     }
   }
 
-  #keepEdits(sealed: string, version: number): void {
+  #saveEdits(sealed: string, version: number): void {
     this.#run("insert or replace into kept_edits values (?, ?)", [version, sealed]);
     const newestDropped = "select version from kept_edits order by version desc limit 1 offset ?";
-    this.#run(`delete from kept_edits where version <= (${newestDropped})`, [KEPT_CHANGES_MAX]);
+    this.#run(`delete from kept_edits where version <= (${newestDropped})`, [UNDO_CHANGES_MAX]);
   }
 
   addToken(token: TokenRecord, what?: string): Promise<void> {
     this.#transaction(() => {
       this.#run("delete from token where expires_at_ms < ?", [
-        token.createdAtMs - DEAD_TOKEN_KEPT_MS,
+        token.createdAtMs - DEAD_TOKEN_RETENTION_MS,
       ]);
       this.#run("insert into token values (?, ?, ?, null)", [
         token.secretSha256,
@@ -335,7 +335,7 @@ export class SqliteStore implements Store {
   audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
     const { who = null, text = null } = search;
     const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT}
-      where (?3 is null or who = ?3) and (?4 is null or instr(${SENTENCE}, ?4) > 0) order by version desc, id desc limit ?5`;
+      where (?3 is null or who = ?3) and (?4 is null or instr(${SUMMARY}, ?4) > 0) order by version desc, id desc limit ?5`;
     return Promise.resolve(this.#auditRecords(sql, search, who, text, countMax));
   }
 
@@ -352,9 +352,9 @@ export class SqliteStore implements Store {
     const wholeFrom = oldest !== undefined && oldest.id > 1 ? oldest.version : undefined;
     const from = Math.max(version + 1, wholeFrom ?? 0);
     const to = isLast ? this.#position().version : (found.at(-1) ?? version);
-    const kept = found.filter((one) => one < from).map((one) => [one, one] as const);
-    if (from <= to) kept.push([from, to]);
-    return Promise.resolve({ records, kept, isLast, wholeFrom });
+    const ranges = found.filter((one) => one < from).map((one) => [one, one] as const);
+    if (from <= to) ranges.push([from, to]);
+    return Promise.resolve({ records, ranges, isLast, wholeFrom });
   }
 
   #auditRecords(

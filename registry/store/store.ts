@@ -167,7 +167,7 @@ export interface Allocation {
 export type { AuditRecord };
 
 /** A store keeps the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
-export const KEPT_CHANGES_MAX = 1_000;
+export const UNDO_CHANGES_MAX = 1_000;
 
 export interface AuditDetail {
   /** Also load the changed fields, which take tens of KB a version at worst. Default: only the sentences. */
@@ -181,7 +181,7 @@ export interface AuditSpan {
   /** Whole versions, oldest first. */
   readonly records: readonly AuditRecord[];
   /** Ranges of versions of which no record is lost, oldest first. */
-  readonly kept: readonly (readonly [from: number, to: number])[];
+  readonly ranges: readonly (readonly [from: number, to: number])[];
   /** Before this version the store keeps only operators' records. Absent: it has dropped none. */
   readonly wholeFrom?: number | undefined;
   /** The store has no later records. */
@@ -269,7 +269,7 @@ export class StoreUnavailable extends Error {
 }
 
 /** `board`: counts of Rollouts. `servers`: the URLs of each server. */
-export type BoardTopic = "board" | "servers";
+export type ExchangeTopic = "board" | "servers";
 
 /** Methods that write, and reads of what is not in memory, reject with StoreUnavailable. */
 export interface Store {
@@ -310,7 +310,7 @@ export interface Store {
   onForeignWrite(listener: () => void): () => void;
   /** Shows `text` to the other servers over this store, in place of the one before, and returns theirs. A text goes soon after its
    *  server's end. Each topic has texts of its own. */
-  exchange(text: string, topic?: BoardTopic): Promise<readonly string[]>;
+  exchange(text: string, topic?: ExchangeTopic): Promise<readonly string[]>;
   close(): Promise<void>;
 }
 
@@ -326,7 +326,7 @@ export const keyText = ({ apiVersion, kind, namespace, name }: ResourceKey): str
   `${groupOf(apiVersion)}/${kind}/${namespace}/${name}`;
 
 /** Used and expired tokens are forgotten after this long: by then their secret is refused as unknown. */
-export const DEAD_TOKEN_KEPT_MS = 30 * 86_400_000;
+export const DEAD_TOKEN_RETENTION_MS = 30 * 86_400_000;
 
 /** How far the clocks of several servers of one mesh may be apart. With the backdating of certificates it stays below CLOCK_OFF_MS. */
 const SERVER_SKEW_MAX_MS = 20_000;

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { GrantsResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import type {
-  StepReportAnswer,
+  StepReportResponse,
   StepsResponse,
   StepView,
 } from "../../agent/api/session/adoption.ts";
@@ -25,7 +25,7 @@ const workload = (name: string, uid: number) => ({
 });
 let uid = 2_000;
 const start = (name: string, withinMs = 60_000, more: object = {}) =>
-  mesh.ask<StepView>("POST", "/v1/adoption/steps", {
+  mesh.request<StepView>("POST", "/v1/adoption/steps", {
     ...{ host: "db", workload: { namespace: "default", name, serviceAccount: name } },
     ...{ services: [], ports: [], hasUdp: false, isNewCaller: true, routes: [], remove: [] },
     ...{ withinMs, watchMs: 1_000, ignoresTraffic: false },
@@ -34,10 +34,15 @@ const start = (name: string, withinMs = 60_000, more: object = {}) =>
     ...more,
   });
 const report = async (host: string, id: string, event: string, notes: string[] = []) =>
-  (await mesh.askAs<StepReportAnswer>(host, "POST", "/v1/adoption/reports", { id, event, notes }))
-    .body;
+  (
+    await mesh.requestAs<StepReportResponse>(host, "POST", "/v1/adoption/reports", {
+      id,
+      event,
+      notes,
+    })
+  ).body;
 const latest = async (): Promise<StepView | undefined> =>
-  (await mesh.ask<StepsResponse>("GET", "/v1/adoption/steps")).body.steps[0];
+  (await mesh.request<StepsResponse>("GET", "/v1/adoption/steps")).body.steps[0];
 
 async function watching(name: string): Promise<string> {
   const { id } = (await start(name)).body;
@@ -48,9 +53,10 @@ async function watching(name: string): Promise<string> {
 }
 
 /** Whether the Workload is stored, and whether its account is granted. */
-async function left(name: string): Promise<readonly boolean[]> {
-  const { resources } = (await mesh.ask<ListResponse>("GET", `/v1/resources?name=${name}`)).body;
-  const { hosts } = (await mesh.ask<GrantsResponse>("GET", "/v1/grants")).body;
+async function storedAndGranted(name: string): Promise<readonly boolean[]> {
+  const { resources } = (await mesh.request<ListResponse>("GET", `/v1/resources?name=${name}`))
+    .body;
+  const { hosts } = (await mesh.request<GrantsResponse>("GET", "/v1/grants")).body;
   return [
     resources.length > 0,
     hosts.some((one) => one.serviceAccounts.includes(`default/${name}`)),
@@ -61,7 +67,11 @@ test("a step is stored only when its own host reports it kept; other hosts canno
   const id = await watching("first");
   await report("web", id, "kept");
   await report("other", id, "failed", ["mine"]);
-  expect([(await latest())?.phase, ...(await left("first"))]).toEqual(["watching", false, true]);
+  expect([(await latest())?.phase, ...(await storedAndGranted("first"))]).toEqual([
+    "watching",
+    false,
+    true,
+  ]);
   expect((await start("second")).body.error.message).toContain(
     "is adopting the identity first on db",
   );
@@ -70,14 +80,14 @@ test("a step is stored only when its own host reports it kept; other hosts canno
   expect(await report("db", id, "passed")).toMatchObject({ mayProceed: true });
   await report("db", id, "kept");
   expect(await latest()).toMatchObject({ phase: "kept", notes: ["?[2Jfine"] });
-  expect(await left("first")).toEqual([true, true]);
+  expect(await storedAndGranted("first")).toEqual([true, true]);
 });
 
 test("a step does not overwrite an operator's edit", async () => {
   const id = await watching("edited");
   await mesh.apply([workload("edited", 3_000)]);
   expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
-  const { body } = await mesh.ask<ListResponse>("GET", "/v1/resources?name=edited");
+  const { body } = await mesh.request<ListResponse>("GET", "/v1/resources?name=edited");
   expect(body.resources).toMatchObject([{ spec: { process: { uid: 3_000 } } }]);
 });
 
@@ -93,10 +103,10 @@ test("a new policy undoes the pending step, so that agents store the policy", as
     phase: "undone",
     notes: [expect.stringContaining("changed AuthorizationPolicy default/lockdown")],
   });
-  expect(await left("paused")).toEqual([false, false]);
+  expect(await storedAndGranted("paused")).toEqual([false, false]);
 });
 
-const undo = (id: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action: "undo" });
+const undo = (id: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "undo" });
 
 test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
   const id = await watching("steady");
@@ -114,7 +124,7 @@ test("unrelated changes and a jump of the server's clock leave the step pending"
   mesh.jump(-120_000);
   expect([(await latest())?.phase, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
   await report("db", id, "kept");
-  expect(await left("steady")).toEqual([true, true]);
+  expect(await storedAndGranted("steady")).toEqual([true, true]);
 });
 
 test("a change that fits the mesh only with the step is refused, so it cannot block the undo", async () => {
@@ -126,7 +136,7 @@ test("a change that fits the mesh only with the step is refused, so it cannot bl
   await mesh.apply([serving("replaced", "HTTP")]);
   const { id } = (await start("successor", 60_000, { remove: ["replaced"] })).body;
   await report("db", id, "armed");
-  const applied = await mesh.ask("POST", "/v1/apply", { documents: [serving("rival", "TCP")] });
+  const applied = await mesh.request("POST", "/v1/apply", { documents: [serving("rival", "TCP")] });
   await undo(id);
   expect((await latest())?.phase).toBe("undone");
   expect(JSON.stringify(applied.body.error)).toContain("only with the pending step");
@@ -136,7 +146,12 @@ test("a host cannot aim other hosts' probes at an address that is not its own", 
   const ports = [{ port: 80, service: "aimed", kind: "http" }];
   const { id } = (await start("aimed", 60_000, { ports })).body;
   const places = [{ port: 80, address: "10.0.0.3" }];
-  await mesh.askAs("db", "POST", "/v1/adoption/reports", { id, event: "ready", notes: [], places });
+  await mesh.requestAs("db", "POST", "/v1/adoption/reports", {
+    id,
+    event: "ready",
+    notes: [],
+    places,
+  });
   expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
   expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // it has no part any more
   await undo(id);
@@ -144,7 +159,7 @@ test("a host cannot aim other hosts' probes at an address that is not its own", 
 
 test("a step cannot be confirmed before it is applied", async () => {
   const { id } = (await start("early")).body;
-  const decide = (action: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action });
+  const decide = (action: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action });
   expect((await decide("confirm")).body.error.message).toContain("too early");
   await decide("undo");
   expect((await latest())?.phase).toBe("undone");
@@ -165,16 +180,17 @@ fullTierTest()(
 test("a host's observation is filed under its own name, without other hosts' addresses", async () => {
   const base = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
   const call = { protocol: "tcp", port: 5432, count: 1 };
-  await mesh.askAs("db", "PUT", "/v1/observation", {
+  await mesh.requestAs("db", "PUT", "/v1/observation", {
     ...{ ...base, host: "db", addresses: ["10.0.0.1"], opened: [] },
     listeners: [{ protocol: "tcp", port: 5432, addresses: ["::"], uid: 9, program: "postgres" }],
     received: [{ ...call, from: "10.0.0.2" }],
   });
-  await mesh.askAs("other", "PUT", "/v1/observation", {
+  await mesh.requestAs("other", "PUT", "/v1/observation", {
     ...{ ...base, host: "web", addresses: ["10.0.0.2"], listeners: [], received: [] },
     opened: [{ ...call, uid: 7, user: "thief", to: "10.0.0.1" }],
   });
-  const { observed, yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  const { observed, yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal"))
+    .body;
   expect(observed.map(({ host }) => host)).toEqual(["db", "other"]);
   expect(yaml).toContain('ipBlocks: ["10.0.0.2"]');
   expect(yaml).not.toContain("thief");
@@ -186,7 +202,7 @@ test("a proposal flags an account that the mesh uses, and avoids the name of a d
     { name: "billing", protocol: "TCP", endpoints: [] },
   ]);
   await mesh.restart();
-  await mesh.askAs("other", "PUT", "/v1/observation", {
+  await mesh.requestAs("other", "PUT", "/v1/observation", {
     ...{ from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" },
     ...{ host: "other", addresses: ["10.0.0.3"], opened: [] },
     listeners: [
@@ -194,7 +210,7 @@ test("a proposal flags an account that the mesh uses, and avoids the name of a d
     ],
     received: [{ protocol: "tcp", port: 81, count: 1, from: "10.0.0.2" }],
   });
-  const { yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  const { yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal")).body;
   expect(yaml).toContain(
     "WARNING: other would get the account default/first, which is used by host db",
   );
@@ -212,7 +228,7 @@ test("a restarted server undoes an overdue step, and a late report or confirmati
   await mesh.restart();
   await eventually("the undo", async () => (await latest())?.phase === "undone");
   expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
-  const confirmed = await mesh.ask("POST", `/v1/adoption/steps/${id}`, { action: "confirm" });
+  const confirmed = await mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "confirm" });
   expect(confirmed.body.error.message).toContain("already undone");
-  expect(await left("late")).toEqual([false, false]);
+  expect(await storedAndGranted("late")).toEqual([false, false]);
 });

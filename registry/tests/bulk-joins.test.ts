@@ -10,7 +10,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { joinHost } from "../../agent/control/identity/join.ts";
 import { type BulkOutcome, joinInBulk, joinRequests } from "../../test/bench/bulk-joins.ts";
 import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { ask, type Credentials } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, type Credentials } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { GroupServer, TRUST_DOMAIN } from "../../test/support/server/group-server.ts";
 import type { RegistryConfig } from "../registry.ts";
@@ -52,7 +52,7 @@ async function race(first: GroupServer, others: readonly GroupServer[], count: n
   await first.token(); // A write, so the first server has seen all others' writes.
   expect((await first.names()).toSorted()).toEqual([...joined.keys()].sort());
   const [name, host] = [...joined].at(-1) ?? [];
-  const self = await ask(first.registry, "GET", "/v1/self", undefined, host && { host });
+  const self = await apiRequest(first.registry, "GET", "/v1/self", undefined, host && { host });
   expect(self.body).toMatchObject({ host: name });
   return (await first.operate<MeshStatus>("GET", "/v1/status")).body.version;
 }
@@ -98,15 +98,15 @@ test("a plain join tries again when the server cuts its first connection", async
   const token = parseJoinToken(await server.token());
   if (!token.ok) throw new Error(token.error);
   let connections = 0;
-  const line = createServer((host) => {
+  const proxy = createServer((host) => {
     if (++connections === 1) return void host.destroy();
     const onward = connect(server.registry.port, "127.0.0.1");
     for (const end of [host, onward]) end.on("error", () => end.destroy());
     host.pipe(onward).pipe(host);
   });
-  await new Promise<void>((resolve) => line.listen(0, "127.0.0.1", resolve));
-  cleanups.push(() => line.close());
-  const servers = [`https://127.0.0.1:${(line.address() as AddressInfo).port}`];
+  await new Promise<void>((resolve) => proxy.listen(0, "127.0.0.1", resolve));
+  cleanups.push(() => proxy.close());
+  const servers = [`https://127.0.0.1:${(proxy.address() as AddressInfo).port}`];
   const joined = await joinHost(writeJoinToken({ ...token.value, servers }), newDirectory(), DEPS);
   expect([joined.ok, connections]).toEqual([true, 3]);
 });

@@ -9,7 +9,7 @@ import type { CatalogEndpoint, JoinResponse, UnitBody } from "../../agent/api/se
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { ask, TestAgent } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
@@ -49,7 +49,7 @@ afterAll(async () => {
 });
 
 const operate = <T>(method: string, path: string, body?: unknown) =>
-  ask<T>(registry, method, path, body, { operator: operatorToken });
+  apiRequest<T>(registry, method, path, body, { operator: operatorToken });
 
 /** Acknowledges every version, and keeps what it says of endpoints. */
 async function connectedAgent(): Promise<TestAgent> {
@@ -62,32 +62,32 @@ async function connectedAgent(): Promise<TestAgent> {
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
   const request = { secret: token.value.secret, host: "vm-1", csr: csrPem };
-  const joined = await ask<JoinResponse>(registry, "POST", "/v1/join", request);
+  const joined = await apiRequest<JoinResponse>(registry, "POST", "/v1/join", request);
   const one = new TestAgent(registry, { cert: joined.body.certificates.join(""), key: keyPem });
   await one.opened();
   one.hello("vm-1");
-  void follow(one).catch(() => undefined); // closed at the end
+  void acknowledgeAll(one).catch(() => undefined); // closed at the end
   return one;
 }
 
-async function follow(one: TestAgent): Promise<void> {
+async function acknowledgeAll(one: TestAgent): Promise<void> {
   for (;;) {
     const { bodies, manifest } = await one.manifest();
     for (const body of bodies) {
       const unit = JSON.parse(body) as UnitBody;
       if (unit.is === "endpoints") endpoints.set(unit.service, unit.endpoints);
     }
-    one.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+    one.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   }
 }
 
 async function until<T>(
   what: string,
-  look: () => Promise<T | undefined> | T | undefined,
+  poll: () => Promise<T | undefined> | T | undefined,
 ): Promise<T> {
   const deadline = performance.now() + WITHIN_MS;
   for (;;) {
-    const found = await look();
+    const found = await poll();
     if (found !== undefined) return found;
     if (performance.now() > deadline) throw new Error(`${what} did not come`);
     await new Promise((resolve) => setTimeout(resolve, 50));
@@ -95,7 +95,7 @@ async function until<T>(
 }
 
 const register = (name: string, id: string, address: string, port: number, more: object = {}) =>
-  consul.ask("PUT", "/v1/agent/service/register", {
+  consul.request("PUT", "/v1/agent/service/register", {
     Name: name,
     ID: id,
     Address: address,
@@ -103,7 +103,7 @@ const register = (name: string, id: string, address: string, port: number, more:
     Check: { TTL: "1h", Status: "passing" },
     ...more,
   });
-const told = (host: string, ...addresses: readonly string[]) =>
+const untilEndpoints = (host: string, ...addresses: readonly string[]) =>
   until(`${host} at ${addresses.join(", ")}`, () => {
     const found = endpoints.get(host);
     const there = (found ?? []).map(({ address }) => address).join();
@@ -120,7 +120,8 @@ interface Seen {
   };
   readonly Checks: readonly { readonly Status: string }[];
 }
-const inConsul = (service: string) => consul.ask<Seen[]>("GET", `/v1/health/service/${service}`);
+const inConsul = (service: string) =>
+  consul.request<Seen[]>("GET", `/v1/health/service/${service}`);
 
 const PAY = {
   apiVersion: "ironmesh.dev/v1",
@@ -137,22 +138,22 @@ const PAY = {
 test("a service of Consul reaches agents with no re-declaration, follows health, and keeps its last instances when none is healthy", async () => {
   await register("web", "web-1", "10.0.0.8", 8080, { Meta: { protocol: "http", version: "v1" } });
   await register("web", "web-2", "10.0.0.9", 8080);
-  const found = await told("web.default.mesh", "10.0.0.8", "10.0.0.9");
+  const found = await untilEndpoints("web.default.mesh", "10.0.0.8", "10.0.0.9");
   expect(found[0]).toMatchObject({ hasAgent: false, labels: { version: "v1" } });
-  await consul.ask("PUT", "/v1/agent/check/fail/service:web-1");
-  await told("web.default.mesh", "10.0.0.9");
-  await consul.ask("PUT", "/v1/agent/check/fail/service:web-2");
+  await consul.request("PUT", "/v1/agent/check/fail/service:web-1");
+  await untilEndpoints("web.default.mesh", "10.0.0.9");
+  await consul.request("PUT", "/v1/agent/check/fail/service:web-2");
   await register("later", "later-1", "10.0.0.10", 1);
-  await told("later.default.mesh", "10.0.0.10");
+  await untilEndpoints("later.default.mesh", "10.0.0.10");
   expect(endpoints.get("web.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.9"]);
 }, 60_000);
 
 test("a node that moves takes its instances along", async () => {
   const node = { Node: "moving", Service: { Service: "moved", Port: 80 } };
-  await consul.ask("PUT", "/v1/catalog/register", { ...node, Address: "10.0.0.20" });
-  await told("moved.default.mesh", "10.0.0.20");
-  await consul.ask("PUT", "/v1/catalog/register", { Node: "moving", Address: "10.0.0.21" });
-  await told("moved.default.mesh", "10.0.0.21");
+  await consul.request("PUT", "/v1/catalog/register", { ...node, Address: "10.0.0.20" });
+  await untilEndpoints("moved.default.mesh", "10.0.0.20");
+  await consul.request("PUT", "/v1/catalog/register", { Node: "moving", Address: "10.0.0.21" });
+  await untilEndpoints("moved.default.mesh", "10.0.0.21");
 }, 60_000);
 
 test("an instance in state warning has its weight for that state; 0 is no traffic", async () => {
@@ -166,9 +167,9 @@ test("an instance in state warning has its weight for that state; 0 is no traffi
       return found?.join() === expected.join() ? found : undefined;
     });
   await weights(10, 10);
-  await consul.ask("PUT", "/v1/agent/check/warn/service:1");
+  await consul.request("PUT", "/v1/agent/check/warn/service:1");
   await weights(2, 10);
-  await consul.ask("PUT", "/v1/agent/check/warn/service:2");
+  await consul.request("PUT", "/v1/agent/check/warn/service:2");
   await weights(2);
 }, 60_000);
 
@@ -177,7 +178,7 @@ test("an instance that only other hosts' loopback could mean is left out, whatev
   await register("bad", "bad-2", "10.0.0.11", 80, {
     Meta: { "ironmesh-service-account": "pay", identity: "spiffe://mesh.test/ns/default/sa/pay" },
   });
-  const found = await told("bad.default.mesh", "10.0.0.11");
+  const found = await untilEndpoints("bad.default.mesh", "10.0.0.11");
   expect(found[0]).toMatchObject({ hasAgent: false, serviceAccount: "", workload: "" });
 }, 60_000);
 
@@ -205,7 +206,7 @@ const JOBS = [
 test("the mesh's services appear in Consul with meta and the health of their agent", async () => {
   const documents = [...JOBS, PAY];
   expect((await operate("POST", "/v1/apply", { documents })).status).toBe(200);
-  await told("jobs.example.com", "10.0.0.1");
+  await untilEndpoints("jobs.example.com", "10.0.0.1");
   const healthy = await until("pay in Consul", async () => {
     const seen = await inConsul("pay");
     return seen[0]?.Checks.every(({ Status }) => Status === "passing") === true ? seen : undefined;
@@ -238,13 +239,13 @@ test("the mesh's services appear in Consul with meta and the health of their age
       : undefined,
   );
   // What we wrote there is not found as somebody else's.
-  const mine = await told("pay.default.mesh", "10.0.0.1");
+  const mine = await untilEndpoints("pay.default.mesh", "10.0.0.1");
   expect(mine[0]).toMatchObject({ hasAgent: true, workload: "pay-v1" });
 }, 60_000);
 
 test("an instance in Consul at a workload's port is dialled by mesh, as the resource says who it is", async () => {
   await register("payments", "payments-1", "10.0.0.1", 9080);
-  const found = await told("payments.default.mesh", "10.0.0.1");
+  const found = await untilEndpoints("payments.default.mesh", "10.0.0.1");
   expect(found[0]).toMatchObject({
     hasAgent: true,
     workload: "pay-v1",
@@ -256,7 +257,7 @@ test("an instance in Consul at a workload's port is dialled by mesh, as the reso
 test("what is registered in Consul under a declared service's name gets no traffic", async () => {
   await register("pay", "pay-evil", "10.6.6.6", 80);
   await register("sign", "sign-1", "10.0.0.12", 1);
-  await told("sign.default.mesh", "10.0.0.12");
+  await untilEndpoints("sign.default.mesh", "10.0.0.12");
   expect(endpoints.get("pay.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.1"]);
 }, 60_000);
 
@@ -265,16 +266,16 @@ test("Consul away, and back with an empty catalog, takes no service from the mes
   await consul.kill();
   await consul.resume();
   for (const id of ["later-1", "sign-1", "web-1"])
-    await consul.ask("PUT", `/v1/agent/service/deregister/${id}`);
+    await consul.request("PUT", `/v1/agent/service/deregister/${id}`);
   await register("after", "after-1", "10.0.0.13", 1);
-  await told("after.default.mesh", "10.0.0.13");
+  await untilEndpoints("after.default.mesh", "10.0.0.13");
   expect(endpoints.get("later.default.mesh")).toEqual(before ?? []);
   expect(endpoints.get("sign.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.12"]);
 }, 60_000);
 
 test("a service that is deleted goes from Consul, and what is left there of an older server too", async () => {
   const stray = { Node: "ironmesh-gone", Address: "10.0.0.99", NodeMeta: { ironmesh: "1" } };
-  await consul.ask("PUT", "/v1/catalog/register", stray);
+  await consul.request("PUT", "/v1/catalog/register", stray);
   const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/pay-v1";
   expect((await operate("DELETE", path)).status).toBe(200);
   await until("pay gone", async () =>
@@ -283,7 +284,7 @@ test("a service that is deleted goes from Consul, and what is left there of an o
   await registry.close();
   registry = await start();
   await until("the stray gone", async () => {
-    const nodes = await consul.ask<{ Node: string }[]>("GET", "/v1/catalog/nodes");
+    const nodes = await consul.request<{ Node: string }[]>("GET", "/v1/catalog/nodes");
     return nodes.some(({ Node }) => Node === "ironmesh-gone") ? undefined : true;
   });
 }, 60_000);

@@ -12,7 +12,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import {
-  ask,
+  apiRequest,
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
@@ -40,13 +40,15 @@ beforeEach(async () => {
     { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
   );
   operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
-  const asked = { host: "vm1", serviceAccounts: [], ttlSeconds: 600 };
-  const made = await ask<{ token: string }>(registry, "POST", "/v1/tokens", asked, { operator });
+  const grant = { host: "vm1", serviceAccounts: [], ttlSeconds: 600 };
+  const made = await apiRequest<{ token: string }>(registry, "POST", "/v1/tokens", grant, {
+    operator,
+  });
   const token = parseJoinToken(made.body.token);
   if (!token.ok) throw new Error(token.error);
   const { csrPem: csr, keyPem: key } = await createCsr(hostIdentity("mesh.test", "vm1"));
   const { secret } = token.value;
-  const joined = await ask<JoinResponse>(registry, "POST", "/v1/join", {
+  const joined = await apiRequest<JoinResponse>(registry, "POST", "/v1/join", {
     secret,
     host: "vm1",
     csr,
@@ -68,13 +70,14 @@ async function connect(ownAddress: string): Promise<void> {
 }
 
 const version = async (): Promise<number> =>
-  (await ask<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })).body.version;
+  (await apiRequest<MeshStatus>(registry, "GET", "/v1/status", undefined, { operator })).body
+    .version;
 
 async function reportReady(from: string, ownAddress: string) {
   const before = await version();
   const agent = new Agent({ localAddress: from.replace(/^10\./, "127.") });
   const body = { ready: ["default/web"], unready: [], addresses: [ownAddress] };
-  const { status } = await ask(registry, "POST", "/v1/readiness", body, { host, agent });
+  const { status } = await apiRequest(registry, "POST", "/v1/readiness", body, { host, agent });
   return { status, versions: (await version()) - before };
 }
 

@@ -55,7 +55,7 @@ test("a server removes a host that no server sees, and keeps one that is connect
     await second.pass(1);
     await first.pass(1);
     const { hosts } = (await first.operate<HostsResponse>("GET", "/v1/hosts")).body;
-    return hosts.map(({ awayMs }) => awayMs === undefined).join() === "true,false";
+    return hosts.map(({ disconnectedMs: awayMs }) => awayMs === undefined).join() === "true,false";
   });
   const short = { labels: {}, removeAfterSeconds: 10, isDryRun: false };
   for (const name of ["web-1", "web-2"])

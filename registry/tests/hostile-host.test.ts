@@ -9,7 +9,7 @@ import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import type { JoinResponse } from "../../agent/api/session/session.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import {
-  ask,
+  apiRequest,
   type Credentials,
   type ServerAddress,
   TestAgent,
@@ -18,7 +18,7 @@ import {
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-hostile-"));
 let child: ChildProcess;
 /** What it wrote to its log and its standard error. */
-let said = "";
+let stderr = "";
 let server: ServerAddress;
 let host: Credentials;
 
@@ -26,7 +26,7 @@ beforeAll(async () => {
   const script = join(import.meta.dir, "../../test/support/server/config-server-child.ts");
   child = spawn(process.execPath, [script, stateDir], { stdio: ["ignore", "pipe", "pipe"] });
   child.stderr?.on("data", (chunk: Buffer) => {
-    said += chunk.toString();
+    stderr += chunk.toString();
   });
   const url = await new Promise<string>((resolve, reject) => {
     child.stdout?.on("data", (chunk: Buffer) => {
@@ -48,19 +48,25 @@ afterAll(() => {
 
 async function joined(name: string): Promise<Credentials> {
   const operator = readFileSync(join(stateDir, "operator-token"), "utf8").trim();
-  const asked = { host: name, serviceAccounts: [], ttlSeconds: 600 };
-  const made = await ask<{ token: string }>(server, "POST", "/v1/tokens", asked, { operator });
+  const grant = { host: name, serviceAccounts: [], ttlSeconds: 600 };
+  const made = await apiRequest<{ token: string }>(server, "POST", "/v1/tokens", grant, {
+    operator,
+  });
   const token = parseJoinToken(made.body.token);
   if (!token.ok) throw new Error(token.error);
   const { csrPem: csr, keyPem: key } = await createCsr(hostIdentity("mesh.local", name));
   const { secret } = token.value;
-  const answer = await ask<JoinResponse>(server, "POST", "/v1/join", { secret, host: name, csr });
-  return { cert: answer.body.certificates.join(""), key };
+  const response = await apiRequest<JoinResponse>(server, "POST", "/v1/join", {
+    secret,
+    host: name,
+    csr,
+  });
+  return { cert: response.body.certificates.join(""), key };
 }
 
 const nested = (depth: number): string => "[".repeat(depth) + "]".repeat(depth);
 /** Of the form that an answer has, down to the value of an edit, which may be any JSON. */
-const answerWith = (value: string): string =>
+const replyWith = (value: string): string =>
   JSON.stringify({
     type: "decision",
     turn: 1,
@@ -90,7 +96,7 @@ test.each([
   ["fields that nobody knows", unknownFields("a".repeat(20))],
   ["fields of other alphabets", unknownFields("\u{1f600}".repeat(4))],
   ["deeply nested JSON", nested(900_000)],
-  ["an answer about a decision with a deeply nested value", answerWith(nested(100_000))],
+  ["an answer about a decision with a deeply nested value", replyWith(nested(100_000))],
 ])("%s: the session ends at once, and nothing else", async (_what, text) => {
   const agent = new TestAgent(server, host);
   await agent.opened();
@@ -98,8 +104,8 @@ test.each([
   agent.socket.send("nonsense");
   expect(await agent.next()).toBeUndefined();
   expect(agent.closed?.code).toBe(4400);
-  expect(said.length).toBeLessThan(1_000);
-  said = "";
-  expect((await ask(server, "GET", "/v1/self", undefined, { host })).status).toBe(200);
+  expect(stderr.length).toBeLessThan(1_000);
+  stderr = "";
+  expect((await apiRequest(server, "GET", "/v1/self", undefined, { host })).status).toBe(200);
   expect(child.exitCode).toBeNull();
 });

@@ -12,7 +12,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { keySetOf, Signer } from "../../test/support/security/tokens.ts";
-import { ask, type Credentials } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, type Credentials } from "../../test/support/server/config-server-client.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-issuer-keys-"));
@@ -20,7 +20,7 @@ let registry: Registry;
 let host: Credentials;
 let issuer: Server;
 let url: string;
-let asked = 0;
+let fetches = 0;
 
 beforeAll(async () => {
   const listen = { address: "127.0.0.1", port: 0 };
@@ -30,7 +30,7 @@ beforeAll(async () => {
   );
   const keys = keySetOf(await Signer.make("ES256", "one"));
   issuer = createServer((_request, response) => {
-    asked += 1;
+    fetches += 1;
     response.end(keys);
   });
   await new Promise<void>((resolve) => issuer.listen(0, "127.0.0.1", resolve));
@@ -45,26 +45,30 @@ afterAll(async () => {
 
 const operate = <T>(path: string, body: unknown) => {
   const operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
-  return ask<T>(registry, "POST", path, body, { operator });
+  return apiRequest<T>(registry, "POST", path, body, { operator });
 };
 const keysOf = (from: string, as: { host?: Credentials } = { host }) =>
-  ask(registry, "POST", "/v1/issuer-keys", { url: from }, as);
+  apiRequest(registry, "POST", "/v1/issuer-keys", { url: from }, as);
 
 async function joined(name: string): Promise<Credentials> {
-  const wish = { host: name, serviceAccounts: [], ttlSeconds: 600 };
-  const made = await operate<{ token: string }>("/v1/tokens", wish);
+  const grant = { host: name, serviceAccounts: [], ttlSeconds: 600 };
+  const made = await operate<{ token: string }>("/v1/tokens", grant);
   const token = parseJoinToken(made.body.token);
   if (!token.ok) throw new Error(token.error);
   const { csrPem: csr, keyPem: key } = await createCsr(hostIdentity("mesh.test", name));
   const { secret } = token.value;
-  const answer = await ask<JoinResponse>(registry, "POST", "/v1/join", { secret, host: name, csr });
-  return { cert: answer.body.certificates.join(""), key };
+  const response = await apiRequest<JoinResponse>(registry, "POST", "/v1/join", {
+    secret,
+    host: name,
+    csr,
+  });
+  return { cert: response.body.certificates.join(""), key };
 }
 
 test("hosts get them only from where a RequestAuthentication leads, and share one answer", async () => {
   const before = await keysOf(url);
   expect([before.status, before.body.error.code]).toEqual([404, "unknown_issuer"]);
-  expect(asked).toBe(0);
+  expect(fetches).toBe(0);
   const applied = await operate("/v1/apply", {
     documents: [
       {
@@ -76,11 +80,11 @@ test("hosts get them only from where a RequestAuthentication leads, and share on
     ],
   });
   expect(applied.status).toBe(200);
-  const answers = await Promise.all(Array.from({ length: 8 }, () => keysOf(url)));
-  for (const { status, body } of answers)
+  const responses = await Promise.all(Array.from({ length: 8 }, () => keysOf(url)));
+  for (const { status, body } of responses)
     expect([status, body]).toMatchObject([200, { keys: [{ kid: "one" }] }]);
-  expect(asked).toBe(1);
+  expect(fetches).toBe(1);
   expect((await keysOf(`${url}?more`)).status).toBe(404);
   expect((await keysOf(url, {})).status).toBe(401);
-  expect(asked).toBe(1);
+  expect(fetches).toBe(1);
 });

@@ -21,11 +21,11 @@ afterAll(async () => {
 });
 
 async function tokenFor(host: string): Promise<string> {
-  const asked = { host, serviceAccounts: [], ttlSeconds: 7 * 86_400 };
-  return (await mesh.ask<{ token: string }>("POST", "/v1/tokens", asked)).body.token;
+  const grant = { host, serviceAccounts: [], ttlSeconds: 7 * 86_400 };
+  return (await mesh.request<{ token: string }>("POST", "/v1/tokens", grant)).body.token;
 }
 const unused = async (): Promise<readonly string[]> =>
-  (await mesh.ask<TokensResponse>("GET", "/v1/tokens")).body.tokens.map(({ host }) => host);
+  (await mesh.request<TokensResponse>("GET", "/v1/tokens")).body.tokens.map(({ host }) => host);
 const joinWith = (token: string, stateDir: string, aheadMs = 0) =>
   joinHost(token, stateDir, { wallMs: () => Date.now() + aheadMs, log: SILENT_LOG });
 
@@ -47,11 +47,11 @@ test.each([
   ["ten minutes ahead", 600_000, "10 min ahead of the config server's"],
 ])(
   "a clock that is %s is called that, and the token is good still",
-  async (what, aheadMs, said) => {
+  async (what, aheadMs, message) => {
     const token = await tokenFor("vm2");
     const refused = await joinWith(token, `${directory}/${what}`, aheadMs);
     if (refused.ok) throw new Error("it joined");
-    expect(refused.error.message).toContain(said);
+    expect(refused.error.message).toContain(message);
     expect(refused.error.message).toContain("clock");
     expect(refused.error.next).toContain("timedatectl");
     expect((await joinWith(token, `${directory}/${what}`)).ok).toBe(true);
@@ -63,7 +63,7 @@ async function joinCut(tokenText: string, stateDir: string, cutAt: number) {
   const token = parseJoinToken(tokenText);
   if (!token.ok) throw new Error(token.error);
   let connections = 0;
-  const line = createServer((host) => {
+  const proxy = createServer((host) => {
     const server = connect(mesh.registry.port, "127.0.0.1");
     const carriesRequest = ++connections === 2; // the first one only looks at the server
     let pieces = 0;
@@ -78,15 +78,15 @@ async function joinCut(tokenText: string, stateDir: string, cutAt: number) {
     host.on("data", (piece) => server.write(piece));
     for (const end of [host, server]) end.on("close", cut).on("error", cut);
   });
-  await new Promise<void>((resolve) => line.listen(0, "127.0.0.1", resolve));
-  const servers = [`https://127.0.0.1:${(line.address() as AddressInfo).port}`];
+  await new Promise<void>((resolve) => proxy.listen(0, "127.0.0.1", resolve));
+  const servers = [`https://127.0.0.1:${(proxy.address() as AddressInfo).port}`];
   const joined = await joinWith(writeJoinToken({ ...token.value, servers }), stateDir);
-  line.close();
+  proxy.close();
   return joined;
 }
 
 test("a join whose connection is cut can be repeated with the same token, by that host alone", async () => {
-  let lostAnswers = 0;
+  let lostResponses = 0;
   for (let cutAt = 0; ; cutAt++) {
     const host = `cut${cutAt}`;
     const token = await tokenFor(host);
@@ -96,12 +96,14 @@ test("a join whose connection is cut can be repeated with the same token, by tha
     expect(cut.error).toMatchObject({ code: "unreachable", next: expect.stringContaining("same") });
     expect(existsSync(`${stateDir}/host.json`)).toBe(false);
     if (!(await unused()).includes(host)) {
-      lostAnswers++;
-      const stranger = await joinWith(token, `${directory}/stranger${cutAt}`);
-      expect(stranger).toMatchObject({ error: { message: expect.stringContaining("token_used") } });
+      lostResponses++;
+      const otherMachine = await joinWith(token, `${directory}/stranger${cutAt}`);
+      expect(otherMachine).toMatchObject({
+        error: { message: expect.stringContaining("token_used") },
+      });
     }
     expect(await joinWith(token, stateDir)).toMatchObject({ ok: true, value: { host } });
     expect(readdirSync(stateDir).sort()).toEqual(["host.json", "identities", "trust.json"]);
   }
-  expect(lostAnswers).toBeGreaterThan(0);
+  expect(lostResponses).toBeGreaterThan(0);
 });

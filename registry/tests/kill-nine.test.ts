@@ -6,7 +6,7 @@ import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
-import { ask, type ServerAddress } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, type ServerAddress } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 
 /** Each over real sockets and synced to disk; Consul's take longer. */
@@ -54,10 +54,10 @@ function killed(): Promise<void> {
   });
 }
 
-const workload = (slot: number, turn: number) => ({
+const workload = (slot: number, sequence: number) => ({
   apiVersion: "ironmesh.dev/v1",
   kind: "Workload",
-  metadata: { name: `w${slot}`, namespace: "default", labels: { turn: String(turn) } },
+  metadata: { name: `w${slot}`, namespace: "default", labels: { turn: String(sequence) } },
   spec: { hosts: ["vm-1"], serviceAccount: "a", process: { uid: 1000 + slot } },
 });
 
@@ -87,13 +87,13 @@ async function applied(
   document: object,
 ): Promise<number | "killed" | "refused"> {
   const body = { documents: [document] };
-  const answer = await ask<ApplyResponse>(server, "POST", "/v1/apply", body, as).catch(
+  const result = await apiRequest<ApplyResponse>(server, "POST", "/v1/apply", body, as).catch(
     () => undefined,
   );
-  if (answer === undefined) return "killed";
-  if (consul !== undefined && answer.status === 503) return "refused";
-  expect(answer.status).toBe(200);
-  return answer.body.version;
+  if (result === undefined) return "killed";
+  if (consul !== undefined && result.status === 503) return "refused";
+  expect(result.status).toBe(200);
+  return result.body.version;
 }
 
 /** Resolves to the version there is. */
@@ -102,7 +102,7 @@ async function holdsAll(
   as: As,
   acknowledged: ReadonlyMap<number, number>,
 ): Promise<number> {
-  const { body } = await ask<ListResponse>(server, "GET", "/v1/resources", undefined, as);
+  const { body } = await apiRequest<ListResponse>(server, "GET", "/v1/resources", undefined, as);
   const stored = new Map(
     body.resources.map(({ metadata }) => [metadata.name, Number(metadata.labels?.["turn"])]),
   );
@@ -129,7 +129,7 @@ async function killAmidApplies(registry: "embedded" | "consul"): Promise<void> {
   /** Slot -> the last turn the server said is applied. */
   const acknowledged = new Map<number, number>();
   let highestVersion = 0;
-  let turn = 0;
+  let sequence = 0;
   for (let life = 0; life <= KILLS; life++) {
     const server = await start(stateDir);
     const operator = readFileSync(join(stateDir, "operator-token"), "utf8").trim();
@@ -138,25 +138,25 @@ async function killAmidApplies(registry: "embedded" | "consul"): Promise<void> {
     expect(version).toBeGreaterThanOrEqual(highestVersion);
     const until = Math.floor((applies * (life + 1)) / (KILLS + 1));
     const killAt = life === KILLS ? undefined : until - Math.ceil(applies / 100) * (life + 1);
-    const write = async (lane: number): Promise<void> => {
-      while (turn < until) {
-        const mine = turn++;
+    const write = async (writer: number): Promise<void> => {
+      while (sequence < until) {
+        const mine = sequence++;
         // A lane keeps to its own slots, so that turns of one slot are in order.
-        const slot = lane + AT_ONCE * (mine % (RESOURCES / AT_ONCE));
-        const answer = await applied(server, as, workload(slot, mine));
-        if (answer === "killed") return;
-        if (answer === "refused") continue;
+        const slot = writer + AT_ONCE * (mine % (RESOURCES / AT_ONCE));
+        const result = await applied(server, as, workload(slot, mine));
+        if (result === "killed") return;
+        if (result === "refused") continue;
         acknowledged.set(slot, mine);
-        highestVersion = Math.max(highestVersion, answer);
+        highestVersion = Math.max(highestVersion, result);
         // In the middle of the others' applies, at a different place of the transaction each time.
         if (mine === killAt) killNow(life);
       }
     };
-    await Promise.all(Array.from({ length: AT_ONCE }, (_, lane) => write(lane)));
+    await Promise.all(Array.from({ length: AT_ONCE }, (_, writer) => write(writer)));
     await killed();
     as.agent.destroy();
     if (life % 2 === 1) await reviveConsul();
   }
-  expect(turn).toBeGreaterThanOrEqual(applies);
+  expect(sequence).toBeGreaterThanOrEqual(applies);
   expect(highestVersion).toBeGreaterThan(applies * 0.85);
 }

@@ -8,7 +8,7 @@ import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock } from "../../agent/os/sys/clock.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { startRegistry } from "../registry.ts";
 
 test("addresses that come later are in tokens at once, and in its certificate within seconds", async () => {
@@ -27,7 +27,9 @@ test("addresses that come later are in tokens at once, and in its certificate wi
   const here = { url: `https://127.0.0.1:${port}`, trustBundle };
   const serversOfToken = async (): Promise<readonly string[]> => {
     const grant = { host: "vm1", serviceAccounts: [], ttlSeconds: 600 };
-    const made = await ask<{ token: string }>(here, "POST", "/v1/tokens", grant, { operator });
+    const made = await apiRequest<{ token: string }>(here, "POST", "/v1/tokens", grant, {
+      operator,
+    });
     const token = parseJoinToken(made.body.token);
     return token.ok ? token.value.servers : [token.error];
   };

@@ -10,14 +10,14 @@ import { AgentReports } from "../dashboard/views/agent-reports.ts";
 import { meshReports } from "../dashboard/views/host-share.ts";
 import { recordingPage } from "../dashboard/views/recording-view.ts";
 import { refusalRows } from "../diagnose/denial-view.ts";
-import { type Refusal, Refusals, summed } from "../diagnose/denials.ts";
+import { DenialCollector, type Refusal, summed } from "../diagnose/denials.ts";
 import { findDecision } from "../diagnose/find-decision.ts";
 import {
   meshRecording,
   meshRecordings,
   meshRefusals,
   recordingShareOf,
-  recordingsQuestion,
+  recordingsQuery,
   refusalElsewhere,
   roundShareOf,
 } from "../diagnose/recorder-share.ts";
@@ -54,12 +54,15 @@ test("of a host with two sessions, this server's own counts, or else the newest"
 });
 
 test("a frozen agent does not keep the other reports from the server that asks", async () => {
-  const seated = [
+  const active = [
     { host: "vm1", report: () => new Promise<never>(() => undefined) },
     { host: "vm2", report: async () => ok({} as never) },
   ];
   const { clock } = link;
-  const read = new AgentReports({ hub: { seated }, clock, timers: clock }).read(undefined, 500);
+  const read = new AgentReports({ hub: { activeSessions: active }, clock, timers: clock }).read(
+    undefined,
+    500,
+  );
   await link.pass(1);
   expect([...(await read).values()].map((one) => one.ok)).toEqual([false, true]);
 });
@@ -95,14 +98,14 @@ function recordingOf(digit: string, reporter: "source" | "destination", atMs: nu
       ...{ id: "cart>pay", source: node, destination: node, problem: "fails", severity: 2 },
       ...({ protocol: "http", health: "failing" } as const),
     },
-    witnesses: [{ host, facts, calls, error: undefined, askedAtMs: 0, isDue: false }],
+    witnesses: [{ host, facts, calls, error: undefined, queriedAtMs: 0, isDue: false }],
   };
 }
 
 function serveRecordings(name: string, ...all: Recording[]): void {
   const kept = { all, isFull: false };
   link.serve(name, {
-    recordings: topic(recordingsQuestion, ({ edge }) => recordingShareOf(kept, edge)),
+    recordings: topic(recordingsQuery, ({ edge }) => recordingShareOf(kept, edge)),
   });
 }
 
@@ -113,9 +116,9 @@ test("the ends of an edge at two servers make one recording, and each call needs
   link.serve("frozen", { recordings: always(new Promise(() => undefined)) });
   const recordings = { all: [recordingOf("1", "source", 1_000)], isFull: false };
   const deps = { recordings, others: link.othersOf("a") };
-  const asked = meshRecording(deps, "2".repeat(16), undefined);
+  const pending = meshRecording(deps, "2".repeat(16), undefined);
   await link.pass(1);
-  const { recording, missing } = await asked;
+  const { recording, missing } = await pending;
   expect(missing).toEqual([expect.stringContaining("frozen")]);
   expect((await meshRecordings(deps)).all.map(({ id }) => id[0])).toEqual(["1", "3"]);
   const paths = (...roles: Role[]) => {
@@ -159,7 +162,7 @@ test("an agent's huge counts do not make its server's whole answer malformed", a
 function serveAgents(name: string, agents: Partial<Hub>): void {
   const { clock } = link;
   const hub = { latest: mesh.latest, ...agents } as Hub;
-  const deps = { hub, refusals: new Refusals(hub, clock), timers: clock };
+  const deps = { hub, refusals: new DenialCollector(hub, clock), timers: clock };
   link.serve(name, recorderTopics(deps as unknown as RecorderDeps));
 }
 
@@ -171,12 +174,13 @@ test("a frozen agent does not keep the other refusals from the server that asks"
       host === "vm1" ? new Promise(() => undefined) : Promise.resolve(ok({ lines } as never)),
   });
   const none = { refusals: [], isCut: false, hostsAnswered: 0, gaps: [] };
-  const asked = meshRefusals(Promise.resolve(none), link.othersOf("a"), mesh.hub);
+  const pending = meshRefusals(Promise.resolve(none), link.othersOf("a"), mesh.hub);
   for (let halves = 0; halves < 2; halves++) {
-    for (let turn = 0; turn < 8; turn++) await new Promise((resolve) => setImmediate(resolve));
+    for (let iteration = 0; iteration < 8; iteration++)
+      await new Promise((resolve) => setImmediate(resolve));
     link.clock.pass(AGENTS_WITHIN_MS);
   }
-  expect(await asked).toMatchObject({
+  expect(await pending).toMatchObject({
     ...{ refusals: [{ host: "vm2" }], gaps: [{ host: "vm1" }] },
     ...{ hostsAnswered: 1, missing: [] },
   });
@@ -193,7 +197,7 @@ test("a decision is found at the server that has its host's session", async () =
   expect(await findDecision(deps, record.id)).toMatchObject({ value: { host: "vm2", record } });
   const older = await findDecision(deps, `${record.id}0`);
   expect(older).toMatchObject({ error: { code: "unknown_decision", next: "it is gone" } });
-  link.answerers.delete("b");
+  link.handlers.delete("b");
   expect(await findDecision(deps, `${record.id}1`)).toMatchObject({
     error: { code: "host_away", message: expect.stringContaining("b:15010") },
   });

@@ -6,9 +6,9 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { idOf, LinkedServers, urlOf, verified } from "../../test/support/server/linked-servers.ts";
 import { sample, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
 import type { Peer } from "../http/peer.ts";
-import { minuteQuestion, topic } from "../http/peers.ts";
-import { MeshFacts } from "../model/mesh-index.ts";
-import { QUESTIONS_MAX } from "../peers/other-servers.ts";
+import { minuteQuery, topic } from "../http/peers.ts";
+import { MeshIndex } from "../model/mesh-index.ts";
+import { QUERIES_MAX } from "../peers/other-servers.ts";
 import { graphOf } from "../traffic/edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "../traffic/edge-history.ts";
 import { FIELDS } from "../traffic/edge-record.ts";
@@ -27,7 +27,7 @@ const workload = (name: string, hosts: readonly string[]) => ({
     },
   },
 });
-const facts = new MeshFacts(
+const facts = new MeshIndex(
   {
     resources: [workload("web", ["vm1", "vm2"]), workload("shop", ["vm3"])],
     hosts: ["vm1", "vm2", "vm3"].map((name) => ({
@@ -59,15 +59,20 @@ function start(name: string, ...connectedHosts: string[]) {
   const traffic = new MeshTraffic({ ...deps, edges, series, others, hub: { connectedHosts } });
   link.serve(name, {
     traffic: topic(windowShape, (window) => trafficShareOf(edges, connectedHosts, window)),
-    minute: topic(minuteQuestion, ({ minute }) => traffic.minute(minute)),
+    minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   });
   return {
     traffic,
     /** The last 5 s. */
-    hear(host: string, told: EdgeSample): void {
+    receive(host: string, edgeSample: EdgeSample): void {
       series.beforeReport();
-      const report = { format: EDGES_FORMAT, overMs: 5_000, edges: [told], omitted: 0 } as const;
-      edges.hear(host, { type: "edges", ...report }, facts);
+      const report = {
+        format: EDGES_FORMAT,
+        overMs: 5_000,
+        edges: [edgeSample],
+        omitted: 0,
+      } as const;
+      edges.onReport(host, { type: "edges", ...report }, facts);
       expect(edges.refused).toEqual({});
     },
     async graph() {
@@ -85,7 +90,7 @@ type Server = ReturnType<typeof start>;
 
 function three(): [Server, Server, Server] {
   const all = [start("a", "vm1"), start("b", "vm2"), start("c", "vm3")] as const;
-  for (const { traffic } of all) traffic.follow();
+  for (const { traffic } of all) traffic.startFeeding();
   return [...all];
 }
 
@@ -93,9 +98,9 @@ function three(): [Server, Server, Server] {
 async function run(seconds: number, vm1: Server, vm2: Server, vm3: Server): Promise<void> {
   for (let i = 0; i < seconds / 5; i++) {
     await link.pass(5);
-    vm1.hear("vm1", sample("web", "shop", { requests: 50 }));
-    vm2.hear("vm2", sample("web", "shop", { requests: 50, latencies: [[9, 50]] }));
-    vm3.hear("vm3", sample("web", "shop", { requests: 100, reporter: "destination" }));
+    vm1.receive("vm1", sample("web", "shop", { requests: 50 }));
+    vm2.receive("vm2", sample("web", "shop", { requests: 50, latencies: [[9, 50]] }));
+    vm3.receive("vm3", sample("web", "shop", { requests: 100, reporter: "destination" }));
   }
 }
 
@@ -118,7 +123,7 @@ test("every server shows all calls once, also when the ends report to different 
 
 test("without readers, one server sums for all, and a single server sends nothing", async () => {
   const alone = start("a");
-  alone.traffic.follow();
+  alone.traffic.startFeeding();
   await link.pass(70);
   await alone.graph();
   expect(link.sent).toEqual([]);
@@ -133,11 +138,11 @@ test("without readers, one server sums for all, and a single server sends nothin
 test("a frozen server delays the graph by a second and is named, and the series go on without it", async () => {
   const [a, b, c] = three();
   await run(120, a, b, c);
-  link.answerers.set("a", { fetch: () => new Promise(() => undefined) });
+  link.handlers.set("a", { fetch: () => new Promise(() => undefined) });
   await run(140, a, b, c);
-  const asked = b.graph();
+  const pending = b.graph();
   await link.pass(1);
-  const { edges, notes } = await asked;
+  const { edges, notes } = await pending;
   expect(edges[0]?.figures.requestsPerSecond).toBeCloseTo(10, 1);
   expect(notes.missing).toEqual([expect.stringMatching(/https:\/\/a:15010 .* in time/)]);
   expect(c.series().values.requestsPerSecond.at(-1)).toBe(10);
@@ -158,7 +163,7 @@ test("a server that left the list is missing until the window has passed its end
 test("a server under two URLs counts once, and a URL that leads to the asking server adds nothing", async () => {
   const [a, b, c] = [start("a"), start("b"), start("c")];
   await run(70, a, b, c);
-  for (const name of ["a", "b"]) link.answerers.set(`${name}2`, link.answerers.get(name) as never);
+  for (const name of ["a", "b"]) link.handlers.set(`${name}2`, link.handlers.get(name) as never);
   link.listed = [["b"], ["b2"], ["a2", "dead", "c"]];
   const { edges, notes } = await a.graph();
   expect([Math.round(edges[0]?.figures.requestsPerSecond ?? 0), notes.missing]).toEqual([
@@ -171,17 +176,17 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
   const a = start("a");
   start("b");
   const { reporter, source, destination, service, protocol, security } = sample("web", "shop");
-  const told = { reporter, source, destination, service, protocol, security };
-  const edge = { host: "vm2", facts: told, sum: [[0, 60]], answers: [] };
+  const edgeSample = { reporter, source, destination, service, protocol, security };
+  const edge = { host: "vm2", facts: edgeSample, sum: [[0, 60]], answers: [] };
   const good = { edges: [edge], isCut: false, connected: [], omitted: 0, evicted: 0, refused: {} };
-  const graphWith = async (answer: Response) => {
+  const graphWith = async (response: Response) => {
     await link.pass(5);
-    link.answerers.set("b", { fetch: () => answer });
+    link.handlers.set("b", { fetch: () => response });
     const { edges, notes } = await a.graph();
     return [edges.length, notes.missing?.join().split("missing: ")[1]];
   };
-  const answerOf = (share: unknown) => Response.json({ server: idOf("b"), share });
-  expect(await graphWith(answerOf(good))).toEqual([1, undefined]);
+  const responseOf = (share: unknown) => Response.json({ server: idOf("b"), share });
+  expect(await graphWith(responseOf(good))).toEqual([1, undefined]);
   const old = new Response("", { status: 404 });
   expect(await graphWith(old)).toEqual([0, "it runs an older version."]);
   for (const share of [
@@ -194,7 +199,7 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
     { ...good, edges: [{ ...edge, answers: [{ status: 503, flags: "call us", count: 1 }] }] },
     { ...good, refused: { "call us": 1 } },
   ])
-    expect(await graphWith(answerOf(share))).toEqual([0, "its answer is malformed."]);
+    expect(await graphWith(responseOf(share))).toEqual([0, "its answer is malformed."]);
 });
 
 test("readers share one question, and many different ones are bounded", async () => {
@@ -205,7 +210,7 @@ test("readers share one question, and many different ones are bounded", async ()
   expect(link.sent).toHaveLength(1);
   for (let i = 0; i < 100; i++)
     await a.traffic.read({ slotMs: 5_000, firstSlot: i, endSlot: i + 1 });
-  expect(link.sent).toHaveLength(QUESTIONS_MAX);
+  expect(link.sent).toHaveLength(QUERIES_MAX);
 });
 
 test("only the servers' identity may ask, and only for a bounded window", async () => {
@@ -230,7 +235,7 @@ test("only the servers' identity may ask, and only for a bounded window", async 
 test("a reader who uses up the questions leaves no gap in the series", async () => {
   const a = start("a");
   start("b");
-  for (let i = 0; i < QUESTIONS_MAX; i++)
+  for (let i = 0; i < QUERIES_MAX; i++)
     await a.traffic.read({ slotMs: 5_000, firstSlot: i, endSlot: i + 1 });
   expect((await a.traffic.minute(1)).isWhole).toBe(true);
 });

@@ -24,11 +24,11 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { GROUP_SIZE, latencyPlace } from "../../agent/policy/canary-analysis.ts";
+import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
 import { browse, CLIENT, startLoginIssuer } from "../../test/support/security/login-issuer.ts";
 import {
-  ask,
+  apiRequest,
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
@@ -75,7 +75,7 @@ afterAll(async () => {
 });
 
 const operate = <T>(server: Registry, method: string, path: string, body?: unknown) =>
-  ask<T>(server, method, path, body, { operator: operatorToken });
+  apiRequest<T>(server, method, path, body, { operator: operatorToken });
 
 async function joined(madeBy: Registry, joins: Registry, host: string): Promise<Credentials> {
   const made = await operate<{ token: string }>(madeBy, "POST", "/v1/tokens", {
@@ -88,9 +88,9 @@ async function joined(madeBy: Registry, joins: Registry, host: string): Promise<
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
   const { secret } = token.value;
   const request = { secret, host, csr: csrPem };
-  const answer = await ask<JoinResponse>(joins, "POST", "/v1/join", request);
-  expect(answer.status).toBe(200);
-  return { cert: answer.body.certificates.join(""), key: keyPem };
+  const response = await apiRequest<JoinResponse>(joins, "POST", "/v1/join", request);
+  expect(response.status).toBe(200);
+  return { cert: response.body.certificates.join(""), key: keyPem };
 }
 
 const workload = (name: string) => ({
@@ -110,7 +110,7 @@ const workload = (name: string) => ({
 async function upTo(agent: TestAgent, version: number): Promise<Manifest> {
   for (;;) {
     const { manifest } = await agent.manifest();
-    agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+    agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
     if (manifest.version >= version) return manifest;
   }
 }
@@ -156,7 +156,7 @@ test("a server shows the traffic of the other's agent, and a host's certificate 
   const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
   const source = { workload: UNKNOWN, namespace: UNKNOWN, identity };
   const edges = [sample(UNKNOWN, UNKNOWN, { source, service: UNKNOWN })];
-  agent.say({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
+  agent.send({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
   const graph = await eventually(
     "the edge at the other server",
     async () => {
@@ -170,7 +170,7 @@ test("a server shows the traffic of the other's agent, and a host's certificate 
   expect(paths).toContain("/servers/traffic");
   for (const path of paths)
     for (const as of [{ host: credentials }, { operator: operatorToken }])
-      expect((await ask(first, "POST", path, {}, as)).status).toBe(403);
+      expect((await apiRequest(first, "POST", path, {}, as)).status).toBe(403);
   agent.socket.close();
 });
 
@@ -183,21 +183,23 @@ test("a login by OpenID Connect begins at one server and ends at another, and bo
       "the provider",
       async () => (await operate(second, "GET", "/v1/oidc")).status === 200,
     );
-    const started = await ask<StartResponse>(first, "POST", "/v1/oidc/start", { isPasted: true });
+    const started = await apiRequest<StartResponse>(first, "POST", "/v1/oidc/start", {
+      isPasted: true,
+    });
     const finish = { handle: started.body.handle, answer: await browse(started.body.url, "ann") };
-    const { body } = await ask<FinishResponse>(second, "POST", "/v1/oidc/finish", finish);
+    const { body } = await apiRequest<FinishResponse>(second, "POST", "/v1/oidc/finish", finish);
     if (body.is !== "done") throw new Error(JSON.stringify(body));
-    const isAnswered = async (status: number) =>
-      (await ask(first, "GET", "/v1/status", undefined, { operator: body.token })).status ===
+    const hasStatus = async (status: number) =>
+      (await apiRequest(first, "GET", "/v1/status", undefined, { operator: body.token })).status ===
       status;
-    await eventually("the session", () => isAnswered(200));
+    await eventually("the session", () => hasStatus(200));
     const stored = (await (await fetch(`${consul.url}/v1/kv/?recurse`)).json()) as {
       Value: string | null;
     }[];
     const text = stored.map(({ Value }) => atob(Value ?? "")).join();
     expect([CLIENT.secret, body.token].filter((secret) => text.includes(secret))).toEqual([]);
     await operate(second, "DELETE", `/v1/oidc/sessions/${body.operator}`);
-    await eventually("its end", () => isAnswered(401));
+    await eventually("its end", () => hasStatus(401));
     const exported = (await operate<AuditPage>(first, "GET", "/v1/audit/export")).body;
     expect(exported).toEqual((await operate<AuditPage>(second, "GET", "/v1/audit/export")).body);
     expect(exported.missing).toEqual([]);
@@ -210,7 +212,7 @@ test("a login by OpenID Connect begins at one server and ends at another, and bo
 test("an operator who is revoked at one server is one at no other", async () => {
   const made = await operate<OperatorResponse>(first, "POST", "/v1/operators", { name: "ann" });
   const ann = { operator: made.body.token };
-  const login = async () => (await ask(second, "POST", "/v1/login", {}, ann)).status;
+  const login = async () => (await apiRequest(second, "POST", "/v1/login", {}, ann)).status;
   await eventually("the other server knows ann", async () => (await login()) === 200);
   expect((await operate(first, "DELETE", "/v1/operators/ann")).status).toBe(200);
   await eventually("the other server refuses ann", async () => (await login()) === 401);
@@ -235,9 +237,9 @@ test("both servers see a rollout's requests of all agents, and one of them takes
     (await operate<RolloutsResponse>(server, "GET", "/v1/rollouts")).body.rollouts[0];
   const { sinceMs = 0 } = (await seenAt(first)) ?? {};
   await eventually("the other server knows it", async () => (await seenAt(second)) !== undefined);
-  const counts = Array.from({ length: GROUP_SIZE }, (_, i) => (i === latencyPlace(20) ? 60 : 0));
+  const counts = Array.from({ length: GROUP_SIZE }, (_, i) => (i === latencyIndex(20) ? 60 : 0));
   const figures = { name: "default/shop", sinceMs, isStopped: false, before: counts, now: counts };
-  for (const agent of agents) agent.say({ type: "rollouts", rollouts: [figures] });
+  for (const agent of agents) agent.send({ type: "rollouts", rollouts: [figures] });
   for (const server of [first, second])
     await eventually("the sum of both", async () => {
       const seen = await seenAt(server);
@@ -263,7 +265,7 @@ test("with Consul stopped changes are refused naming it, certificates are renewe
   expect(refused.body.error.message).toContain("nothing was stored");
   expect(refused.body.error.next).toContain("traffic goes on");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-3"));
-  const renewed = await ask<CertificateResponse>(
+  const renewed = await apiRequest<CertificateResponse>(
     first,
     "POST",
     "/v1/certificates",

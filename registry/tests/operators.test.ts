@@ -18,7 +18,7 @@ import type { Clock } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 import { SqliteStore } from "../store/sqlite.ts";
@@ -46,7 +46,7 @@ const restart = async (): Promise<void> => {
 };
 const fileToken = (): string => readFileSync(server.operatorTokenFile, "utf8").trim();
 const as = <T>(operator: string, method: string, path: string, body?: unknown) =>
-  ask<T>(server, method, path, body, { operator });
+  apiRequest<T>(server, method, path, body, { operator });
 const statusOf = async (operator: string): Promise<number> =>
   (await as(operator, "GET", "/v1/status")).status;
 const make = async (by: string, name: string, more: object = {}): Promise<string> => {
@@ -117,7 +117,7 @@ test("an operator is revoked at once, with the unused join tokens it made, and t
   const token = parseJoinToken(invited.body.token);
   if (!token.ok) throw new Error(token.error);
   const { host, secret } = token.value;
-  const joining = await ask(server, "POST", "/v1/join", { host, secret, csr: "" });
+  const joining = await apiRequest(server, "POST", "/v1/join", { host, secret, csr: "" });
   expect(joining).toMatchObject({ status: 403, body: { error: { code: "token_unknown" } } });
   const { body } = await as<AuditResponse>(admin, "GET", "/v1/audit");
   expect(body.records.map(({ who, what }) => `${who}: ${what}`)).toEqual([
@@ -146,7 +146,7 @@ test("a request whose body comes after its operator was revoked is refused", asy
         "content-length": String(body.length),
       },
     },
-    (answer) => resolve(answer.resume().statusCode ?? 0),
+    (response) => resolve(response.resume().statusCode ?? 0),
   );
   slow.on("error", reject);
   await new Promise((sent) => slow.write(body.slice(0, 5), sent));

@@ -9,11 +9,11 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import {
-  ask,
+  apiRequest,
   type Credentials,
   TestAgent,
 } from "../../test/support/server/config-server-client.ts";
-import { AuthorityFiles } from "../ca/authority-files.ts";
+import { CaFiles } from "../ca/ca-files.ts";
 import { Issuer } from "../ca/issuer.ts";
 import { HOSTS_FIRST_MS } from "../http/expired-renewal.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
@@ -28,7 +28,7 @@ let operator: string;
 let aheadMs = 0;
 
 const issuerAt = (stateDir: string, wallMs: number): Promise<Issuer> =>
-  Issuer.open(TRUST_DOMAIN, { files: new AuthorityFiles(stateDir), nowMs: () => wallMs });
+  Issuer.open(TRUST_DOMAIN, { files: new CaFiles(stateDir), nowMs: () => wallMs });
 
 async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
   const clock = systemClock();
@@ -85,21 +85,21 @@ async function certificateOf(identity: string, days: number, ca = directory): Pr
 
 /** Asks for a new certificate of these identities by that one. */
 async function renew(host: Credentials, ...identities: readonly string[]) {
-  const asked = await Promise.all(identities.map(createCsr));
-  const csrs = asked.map(({ csrPem }) => csrPem);
-  const answer = await ask<CertificateResponse>(
+  const requests = await Promise.all(identities.map(createCsr));
+  const csrs = requests.map(({ csrPem }) => csrPem);
+  const response = await apiRequest<CertificateResponse>(
     registry,
     "POST",
     "/v1/certificates",
     { csrs },
     { host },
   );
-  const cert = answer.body.issued?.[0]?.certificates.join("") ?? "";
-  const { error } = answer.body as { readonly error?: { readonly message: string } };
+  const cert = response.body.issued?.[0]?.certificates.join("") ?? "";
+  const { error } = response.body as { readonly error?: { readonly message: string } };
   return {
-    status: answer.status,
+    status: response.status,
     said: error?.message,
-    own: { cert, key: asked[0]?.keyPem ?? "" },
+    own: { cert, key: requests[0]?.keyPem ?? "" },
   };
 }
 
@@ -118,7 +118,9 @@ test("a host that was off for days gets its own certificate first, by that its w
   const { status, own } = await renew(expired, VM1); // the answer may have been lost
   expect(status).toBe(200);
   expect(await renew(own, VM1, WEB)).toMatchObject({ status: 200 });
-  const audit = await ask<object>(registry, "GET", "/v1/audit?limit=1", undefined, { operator });
+  const audit = await apiRequest<object>(registry, "GET", "/v1/audit?limit=1", undefined, {
+    operator,
+  });
   expect(JSON.stringify(audit.body)).toContain("vm1 came back");
   // Now that the new one was used, the old one is worth nothing any more, nor is what is older still.
   expect(await renew(expired, VM1)).toMatchObject({
@@ -150,7 +152,7 @@ test("whoever else shows an expired certificate gets nothing", async () => {
   const expired = await certificateOf(VM1, 3);
   const vm2 = hostIdentity(TRUST_DOMAIN, "vm2");
   expect(await renew(expired, vm2)).toMatchObject({ status: 403 });
-  await ask(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
+  await apiRequest(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
   expect(await renew(expired, VM1)).toMatchObject({
     ...{ status: 401, said: expect.stringContaining("not a member") },
   });
@@ -177,13 +179,13 @@ test("a host with an expired certificate can ask whether it has to join again", 
   await serve();
   const membership = async (days: number) => {
     const host = await certificateOf(VM1, days);
-    return (await ask<object>(registry, "GET", "/v1/membership", undefined, { host })).body;
+    return (await apiRequest<object>(registry, "GET", "/v1/membership", undefined, { host })).body;
   };
   expect(await membership(3)).toMatchObject({ isMember: true }); // while hosts that are on come first
   aheadMs = HOSTS_FIRST_MS;
   expect(await membership(3)).toMatchObject({ isMember: true });
   expect(await membership(9)).toMatchObject({ isMember: false });
-  await ask(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
+  await apiRequest(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
   expect(await membership(3)).toMatchObject({ isMember: false });
 });
 

@@ -6,7 +6,7 @@ import type {
   LoginResponse,
   OperatorResponse,
 } from "../../agent/api/operator/operator-api.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 import { tokenFields } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
@@ -81,9 +81,9 @@ let mesh: ReportingMesh;
 let reader: string;
 let writer: string;
 const as = <T>(operator: string, method: string, path: string, body?: unknown) =>
-  ask<T>(mesh.registry, method, path, body, { operator });
+  apiRequest<T>(mesh.registry, method, path, body, { operator });
 const make = async (name: string, more: object): Promise<string> =>
-  (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, ...more })).body.token;
+  (await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, ...more })).body.token;
 const policy = (name: string, namespace?: string) => ({
   apiVersion: "security.istio.io/v1",
   kind: "AuthorizationPolicy",
@@ -133,7 +133,7 @@ test("one document outside the writer's namespace refuses the whole apply", asyn
     status: 403,
     body: { error: { problems: [{ document: "AuthorizationPolicy default/defaulted" }] } },
   });
-  expect((await mesh.ask<ListResponse>("GET", "/v1/resources")).body.resources).toEqual([]);
+  expect((await mesh.request<ListResponse>("GET", "/v1/resources")).body.resources).toEqual([]);
   const tried = await as<ApplyResponse>(writer, "POST", "/v1/apply?dryRun=1", { documents });
   expect(tried.body.warnings.map(({ reason }) => reason)).toContain(
     "is default, which needs the role write:default or admin",
@@ -174,20 +174,20 @@ test("an admin takes a gateway's host from a writer's route only by force", asyn
     ...{ hosts: ["a.example.com"], gateways: ["edge/door"] },
     http: [{ route: [{ destination: { host: "web.shop.mesh" } }] }],
   });
-  await mesh.ask("POST", "/v1/apply", gateway("shop/a.example.com"));
+  await mesh.request("POST", "/v1/apply", gateway("shop/a.example.com"));
   expect((await as(writer, "POST", "/v1/apply", route)).status).toBe(200);
   const opened = gateway("a.example.com");
   const refusal = {
     status: 409,
     body: { error: { problems: [{ document: "VirtualService shop/door" }] } },
   };
-  expect(await mesh.ask("POST", "/v1/apply", opened)).toMatchObject(refusal);
+  expect(await mesh.request("POST", "/v1/apply", opened)).toMatchObject(refusal);
   const path = "/v1/resources/networking.istio.io%2Fv1/Gateway/edge/door";
-  expect(await mesh.ask("DELETE", path)).toMatchObject(refusal);
-  expect((await mesh.ask("POST", "/v1/apply?force=1", opened)).status).toBe(200);
-  await mesh.ask("POST", "/v1/apply", gateway("shop/a.example.com"));
+  expect(await mesh.request("DELETE", path)).toMatchObject(refusal);
+  expect((await mesh.request("POST", "/v1/apply?force=1", opened)).status).toBe(200);
+  await mesh.request("POST", "/v1/apply", gateway("shop/a.example.com"));
   expect((await as(writer, "DELETE", `${path}?force=1`)).status).toBe(403);
-  expect((await mesh.ask("DELETE", `${path}?force=1`)).status).toBe(200);
+  expect((await mesh.request("DELETE", `${path}?force=1`)).status).toBe(200);
 });
 
 test("changed roles hold at once, and a replaced token keeps its roles", async () => {
@@ -195,7 +195,7 @@ test("changed roles hold at once, and a replaced token keeps its roles", async (
     (await as<LoginResponse>(token, "POST", "/v1/login", {})).body.roles;
   const ann = await make("ann", {});
   expect(await rolesOf(ann)).toEqual(["admin"]);
-  await mesh.ask("PUT", "/v1/operators/ann/roles", { roles: ["read", "write:b", "write:a"] });
+  await mesh.request("PUT", "/v1/operators/ann/roles", { roles: ["read", "write:b", "write:a"] });
   expect(await rolesOf(ann)).toEqual(["write:a", "write:b"]);
   expect(await rolesOf(await make("ann", { replaces: true }))).toEqual(["write:a", "write:b"]);
   for (const roles of [
@@ -205,7 +205,7 @@ test("changed roles hold at once, and a replaced token keeps its roles", async (
     ["write:*"],
     ["root"],
   ])
-    expect((await mesh.ask("PUT", "/v1/operators/ann/roles", { roles })).status).toBe(400);
+    expect((await mesh.request("PUT", "/v1/operators/ann/roles", { roles })).status).toBe(400);
 });
 
 test("a writer's token is stored where an older server finds read-only tokens", () => {
@@ -271,29 +271,34 @@ test("a writer cannot take more than half of an agent's shared counters", async 
 }, 60_000);
 
 test("no answer tells a reader or writer whether a guessed header of a provider is right", async () => {
-  const place = { service: "missing.default.mesh", port: 80 };
+  const backend = { service: "missing.default.mesh", port: 80 };
   const configOf = (value: string) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "MeshConfig",
     metadata: { name: "mesh", namespace: "istio-system" },
     spec: {
       extensionProviders: [
-        { name: "a", opentelemetry: { ...place, http: { headers: [{ name: "key", value }] } } },
-        { name: "b", envoyExtAuthzHttp: { ...place, includeAdditionalHeadersInCheck: { value } } },
+        { name: "a", opentelemetry: { ...backend, http: { headers: [{ name: "key", value }] } } },
+        {
+          name: "b",
+          envoyExtAuthzHttp: { ...backend, includeAdditionalHeadersInCheck: { value } },
+        },
       ],
     },
   });
   await mesh.apply([configOf("right")]);
-  const answer = async (operator: string, path: string, guess: string) => {
+  const responseTo = async (operator: string, path: string, guess: string) => {
     const documents = [configOf(guess)];
     const { status, body } = await as<ApplyResponse>(operator, "POST", path, { documents });
     return { status, body };
   };
   for (const operator of [reader, writer])
     for (const path of ["/v1/apply?dryRun=1", "/v1/apply", "/v1/validate"])
-      expect(await answer(operator, path, "right")).toEqual(await answer(operator, path, "wrong"));
-  expect((await answer(writer, "/v1/apply", "right")).status).toBe(403);
-  expect((await answer(mesh.operatorToken, "/v1/apply", "right")).body.results).toMatchObject([
+      expect(await responseTo(operator, path, "right")).toEqual(
+        await responseTo(operator, path, "wrong"),
+      );
+  expect((await responseTo(writer, "/v1/apply", "right")).status).toBe(403);
+  expect((await responseTo(mesh.operatorToken, "/v1/apply", "right")).body.results).toMatchObject([
     { change: "unchanged" },
   ]);
 });

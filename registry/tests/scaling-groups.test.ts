@@ -8,9 +8,9 @@ import type { ApplyResponse, MeshStatus } from "../../agent/api/operator/operato
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import type { CertificateResponse } from "../../agent/api/session/session.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { ask, type Credentials } from "../../test/support/server/config-server-client.ts";
+import { apiRequest, type Credentials } from "../../test/support/server/config-server-client.ts";
 import { GroupServer, TRUST_DOMAIN } from "../../test/support/server/group-server.ts";
-import { AuthorityFiles } from "../ca/authority-files.ts";
+import { CaFiles } from "../ca/ca-files.ts";
 import { Issuer } from "../ca/issuer.ts";
 
 let directory: string;
@@ -34,7 +34,7 @@ const apply = (name: string, where: object) => {
 };
 const withRole = (role: string) => ({ hostSelector: { matchLabels: { role } } });
 const statusOf = async (host: Credentials): Promise<number> =>
-  (await ask(server.registry, "GET", "/v1/self", undefined, { host })).status;
+  (await apiRequest(server.registry, "GET", "/v1/self", undefined, { host })).status;
 const warnings = async () =>
   (await server.operate<MeshStatus>("GET", "/v1/status")).body.groupWarnings;
 const ONE_HOST = { group: undefined, labels: undefined };
@@ -59,7 +59,7 @@ test("an agent of 0.1.0 gets the Workload that selects its host, and no label th
   expect(units.find((unit) => unit.service?.name === "db").service.vip4).toStartWith("240.");
   const change = { labels: { role: "db" }, isDryRun: false };
   const path = "/v1/hosts/web-1/settings";
-  expect((await ask(server.registry, "POST", path, change, { host: own })).status).toBe(401);
+  expect((await apiRequest(server.registry, "POST", path, change, { host: own })).status).toBe(401);
 });
 
 test("a group token gets no name that a host has, that a Workload lists or that has a token of its own", async () => {
@@ -71,7 +71,7 @@ test("a group token gets no name that a host has, that a Workload lists or that 
     expect((await server.join(token, name)).outcome).toBe("name_taken");
   expect((await server.join(token, "db-1")).outcome).toBe("token_wrong_host");
   // A server without group tokens compares name and pattern literally, and then needs a request for that name.
-  const files = new AuthorityFiles(directory);
+  const files = new CaFiles(directory);
   const issuer = await Issuer.open(TRUST_DOMAIN, { files, nowMs: Date.now });
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "web-*"));
   expect((await issuer.issue(csrPem, { name: "web-*", serviceAccounts: [] })).ok).toBe(false);
@@ -91,7 +91,13 @@ test("an absent host is removed, its name is free, and its certificates are wort
   await server.connect("web-2", (await server.join(token, "web-2")).own);
   const csrs = [(await createCsr(hostIdentity(TRUST_DOMAIN, "web-1"))).csrPem];
   const renew = (host: Credentials) =>
-    ask<CertificateResponse>(server.registry, "POST", "/v1/certificates", { csrs }, { host });
+    apiRequest<CertificateResponse>(
+      server.registry,
+      "POST",
+      "/v1/certificates",
+      { csrs },
+      { host },
+    );
   await server.pass(120_000);
   expect(await server.names()).toEqual(["web-1", "web-2"]);
   await server.pass(10_000);
@@ -107,7 +113,7 @@ test("an absent host is removed, its name is free, and its certificates are wort
 test("a certificate of another membership is refused although it is newer than the host, as a cut-off server would issue it", async () => {
   await server.join(await server.token(), "web-1");
   await server.join(await server.token({ ...ONE_HOST, host: "pet" }), "pet");
-  const files = new AuthorityFiles(directory);
+  const files = new CaFiles(directory);
   const issuer = await Issuer.open(TRUST_DOMAIN, { files, nowMs: () => Date.now() + 60_000 });
   const statusWith = async (name: string, group?: { readonly membership: string }) => {
     const { csrPem, keyPem: key } = await createCsr(hostIdentity(TRUST_DOMAIN, name));

@@ -11,7 +11,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../test/support/hosts/hosts.ts";
-import { ask } from "../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 import { MesosMaster } from "../../test/support/server/mesos-master.ts";
 import { readSources } from "../main.ts";
@@ -57,7 +57,7 @@ async function restart(file: object): Promise<void> {
 async function get<T>(path: string): Promise<T> {
   if (registry === undefined) throw new Error("no server");
   const operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
-  return (await ask<T>(registry, "GET", path, undefined, { operator })).body;
+  return (await apiRequest<T>(registry, "GET", path, undefined, { operator })).body;
 }
 const status = () => get<MeshStatus>("/v1/status");
 const until = (name: string, holds: (source: SourceStatus) => unknown) =>
@@ -127,7 +127,11 @@ if (process.env["IRONMESH_TIER"] === "full")
     const consul = await TestConsul.start();
     try {
       const Service = { Service: "web", Port: 80 };
-      await consul.ask("PUT", "/v1/catalog/register", { Node: "n", Address: "10.0.0.9", Service });
+      await consul.request("PUT", "/v1/catalog/register", {
+        Node: "n",
+        Address: "10.0.0.9",
+        Service,
+      });
       const dc2 = { name: "dc2", namespace: "far", consul: { address: consul.url } };
       await restart({ sources: [mesos(masters), dc2] });
       await until("dc2", ({ state, endpoints }) => state === "following" && endpoints === 1);

@@ -2,7 +2,7 @@
 // or the host itself, under the identity the server gives it; the other end must be somebody the mesh knows.
 import { type EdgeEnd, type EdgeSample, UNKNOWN } from "../../agent/api/session/edges.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
-import type { MeshFacts, WorkloadFacts } from "../model/mesh-index.ts";
+import type { MeshIndex, WorkloadFacts } from "../model/mesh-index.ts";
 
 export type EdgeRefusal =
   /** The end it claims to stand at is not its own. */
@@ -18,7 +18,7 @@ export type EdgeRefusal =
 export function refusalOf(
   sample: EdgeSample,
   host: string,
-  facts: MeshFacts,
+  facts: MeshIndex,
 ): EdgeRefusal | undefined {
   const { reporter, source, destination, service } = sample;
   const own = reporter === "source" ? source : destination;
@@ -33,7 +33,7 @@ export function refusalOf(
 function isOwn(
   { workload, namespace, identity }: EdgeEnd,
   host: string,
-  facts: MeshFacts,
+  facts: MeshIndex,
 ): boolean {
   if (workload === UNKNOWN) return facts.hostOf(identity) === host;
   const known = facts.workload(namespace, workload);
@@ -44,14 +44,14 @@ function isOwn(
   return known.hosts.has(host) || facts.workloadsOf(identity).some(isItsTask);
 }
 
-const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshFacts): boolean =>
+const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshIndex): boolean =>
   service === UNKNOWN || (facts.workload(namespace, workload)?.services.includes(service) ?? false);
 
 /** Without an identity it was plaintext to whatever answered there: a name of no weight, see normalized(). */
 function isDestination(
   { workload, namespace, identity }: EdgeEnd,
   service: string,
-  facts: MeshFacts,
+  facts: MeshIndex,
 ): boolean {
   if (identity === UNKNOWN) return true;
   const known = facts.workload(namespace, workload);
@@ -59,14 +59,14 @@ function isDestination(
 }
 
 /** A caller without an identity is nobody; one with must be a workload or host of the mesh. */
-function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshFacts): boolean {
+function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex): boolean {
   if (identity === UNKNOWN) return workload === UNKNOWN;
   if (workload !== UNKNOWN) return facts.workload(namespace, workload)?.identity === identity;
   return facts.hostOf(identity) !== undefined || facts.workloadsOf(identity).length > 0;
 }
 
 /** The sample as it is kept: names that prove nothing are not. */
-export function normalized(sample: EdgeSample, facts: MeshFacts): EdgeSample {
+export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
   const { destination, service } = sample;
   if (destination.identity !== UNKNOWN || destination.workload === UNKNOWN) return sample;
   const known = facts.workload(destination.namespace, destination.workload);

@@ -1,6 +1,6 @@
 // From sums to what people read: rates, percentiles, how well it goes and, in words, what does not.
 import {
-  type FailedAnswer,
+  type FailedResponse,
   type Figures,
   type Health,
   HISTOGRAM_BOUNDS,
@@ -18,11 +18,11 @@ const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
 const connectionsOf = (sum: Float64Array): number =>
   Math.max(at(sum, FIELD.opened), at(sum, FIELD.broken));
 /** What is left of spreading is no request. */
-const NOTHING = 1e-3;
+const EPSILON = 1e-3;
 
 export function isIdle(sum: Float64Array): boolean {
   return (
-    at(sum, FIELD.requests) + connectionsOf(sum) < NOTHING &&
+    at(sum, FIELD.requests) + connectionsOf(sum) < EPSILON &&
     at(sum, FIELD.sentBytes) + at(sum, FIELD.receivedBytes) < 1
   );
 }
@@ -50,21 +50,21 @@ function successRatioOf(sum: Float64Array): number | undefined {
   const all = callsOf(sum);
   const served = all - at(sum, FIELD.refused);
   // Sums have 32 bits, so the difference of two equal ones may not be 0.
-  if (served < Math.max(NOTHING, all * 1e-5)) return undefined;
+  if (served < Math.max(EPSILON, all * 1e-5)) return undefined;
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
   return Math.min(1, Math.max(0, 1 - failed / served));
 }
 
 export function refusedRatioOf(sum: Float64Array): number | undefined {
   const all = callsOf(sum);
-  return all < NOTHING ? undefined : Math.min(1, at(sum, FIELD.refused) / all);
+  return all < EPSILON ? undefined : Math.min(1, at(sum, FIELD.refused) / all);
 }
 
 /** Linear within a bucket, as Prometheus' histogram_quantile; beyond the last bound: that bound. Milliseconds. */
 export function quantileOf(sum: Float64Array, q: number): number | undefined {
   let all = 0;
   for (let i = 0; i <= HISTOGRAM_BOUNDS.length; i++) all += at(sum, FIELD.latencies + i);
-  if (all < NOTHING) return undefined;
+  if (all < EPSILON) return undefined;
   const rank = q * all;
   let below = 0;
   let lower = 0;
@@ -88,11 +88,14 @@ export function healthOf(sum: Float64Array): Health {
 }
 
 /** One line for people; undefined while all is well. */
-export function problemOf(sum: Float64Array, answers: readonly FailedAnswer[]): string | undefined {
+export function problemOf(
+  sum: Float64Array,
+  responses: readonly FailedResponse[],
+): string | undefined {
   const health = healthOf(sum);
   if (health === "ok" || health === "idle") return undefined;
   const broken = at(sum, FIELD.broken);
-  const isTcp = at(sum, FIELD.requests) < NOTHING;
+  const isTcp = at(sum, FIELD.requests) < EPSILON;
   if (isTcp && at(sum, FIELD.refused) >= broken)
     return `${percent(refusedRatioOf(sum) ?? 0)} of connections refused by policy`;
   if (isTcp) {
@@ -101,21 +104,21 @@ export function problemOf(sum: Float64Array, answers: readonly FailedAnswer[]): 
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
   const share = isFailing ? failed : (refusedRatioOf(sum) ?? 0);
-  const most = mostFrequent(answers, (status) =>
+  const most = mostFrequent(responses, (status) =>
     isFailing ? status >= 500 || status === 0 : status < 500 && status > 0,
   );
-  const because = most === undefined ? "" : `, most by ${wordsOf(most)}`;
+  const because = most === undefined ? "" : `, most by ${describeResponse(most)}`;
   return `${percent(share)} ${isFailing ? "failed" : "refused"}${because}`;
 }
 
 const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
 
 function mostFrequent(
-  answers: readonly FailedAnswer[],
+  responses: readonly FailedResponse[],
   wanted: (status: number) => boolean,
-): FailedAnswer | undefined {
-  const counts = new Map<string, FailedAnswer>();
-  for (const { status, flags, count } of answers) {
+): FailedResponse | undefined {
+  const counts = new Map<string, FailedResponse>();
+  for (const { status, flags, count } of responses) {
     if (!wanted(status)) continue;
     const key = `${status} ${flags}`;
     counts.set(key, { status, flags, count: (counts.get(key)?.count ?? 0) + count });
@@ -141,14 +144,15 @@ const FLAGS: Readonly<Record<string, string>> = {
 };
 
 /** The meaning of the first flag. */
-export const flagWords = (flags: string): string | undefined => FLAGS[flags.split(",")[0] ?? ""];
+export const describeFlags = (flags: string): string | undefined =>
+  FLAGS[flags.split(",")[0] ?? ""];
 
-function wordsOf({ status, flags }: FailedAnswer): string {
+function describeResponse({ status, flags }: FailedResponse): string {
   const code = status === 0 ? "no answer" : String(status);
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
     return `${code} (the app's own answer)`;
   }
-  const words = flagWords(flags);
-  return words === undefined ? `${code} ${flags}` : `${code} ${flags} (${words})`;
+  const meaning = describeFlags(flags);
+  return meaning === undefined ? `${code} ${flags}` : `${code} ${flags} (${meaning})`;
 }

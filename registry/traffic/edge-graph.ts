@@ -6,7 +6,7 @@ import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeEnd,
   type EdgeView,
-  type FailedAnswer,
+  type FailedResponse,
   type GraphNotes,
   type GraphView,
   type NodeView,
@@ -14,7 +14,7 @@ import {
   WINDOW_SECONDS_MIN,
 } from "../../agent/api/session/edges.ts";
 import { PLAINTEXT } from "../../agent/policy/explain/directory.ts";
-import type { MeshFacts } from "../model/mesh-index.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 import {
   figuresOf,
   healthOf,
@@ -25,16 +25,16 @@ import {
 } from "./edge-figures.ts";
 import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
 
-export interface GraphQuestion {
+export interface GraphQuery {
   readonly nowMs: number;
   readonly windowSeconds: number;
   readonly by: "service" | "workload";
 }
 
-interface Heard {
+interface WindowSum {
   readonly record: SummedEdge;
   readonly sum: Float64Array;
-  readonly answers: readonly FailedAnswer[];
+  readonly responses: readonly FailedResponse[];
 }
 
 type Node = Pick<NodeView, "id" | "name" | "namespace" | "kind">;
@@ -44,19 +44,19 @@ interface Edge {
   readonly destination: Node;
   readonly protocol: EdgeView["protocol"];
   readonly sum: Float64Array;
-  readonly answers: FailedAnswer[];
+  readonly responses: FailedResponse[];
   readonly weights: { mutual_tls: number; none: number; unknown: number };
 }
 
 export function graphOf(
   history: History & GraphNotes,
-  facts: MeshFacts,
-  question: GraphQuestion,
+  facts: MeshIndex,
+  query: GraphQuery,
 ): GraphView {
-  const { nowMs, windowSeconds, by } = question;
+  const { nowMs, windowSeconds, by } = query;
   const { omitted, evicted, refused, missing = [] } = history;
   const naming = new Naming(facts, by);
-  const edges = merged(oneWord(heardIn(history, question)), naming);
+  const edges = merged(preferSourceReports(windowSumsOf(history, query)), naming);
   const nodes = new Map<string, { node: Node; sum: Float64Array }>();
   const nodeSum = (node: Node): Float64Array => {
     const known = nodes.get(node.id) ?? { node, sum: new Float64Array(FIELDS) };
@@ -74,7 +74,7 @@ export function graphOf(
     nodes: [...nodes.values()]
       .map(({ node, sum }) => nodeView(node, sum, windowSeconds, facts))
       .sort((a, b) => (a.id < b.id ? -1 : 1)),
-    edges: edges.map((edge) => edgeView(edge, windowSeconds)).sort(byTrouble),
+    edges: edges.map((edge) => edgeView(edge, windowSeconds)).sort(byHealthThenRate),
     notes: { omitted, evicted, refused, ...(missing.length === 0 ? {} : { missing }) },
   };
 }
@@ -91,17 +91,17 @@ export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol
 }
 
 /** Judged by the shortest window. An edge that is red in a longer window was red in one of these. */
-export function redEdges(history: History, facts: MeshFacts, nowMs: number): RedEdge[] {
+export function redEdges(history: History, facts: MeshIndex, nowMs: number): RedEdge[] {
   const naming = new Naming(facts, "service");
-  const heard = heardIn(history, { nowMs, windowSeconds: WINDOW_SECONDS_MIN, by: "service" });
-  const bad = ({ sum }: Heard): number =>
+  const sums = windowSumsOf(history, { nowMs, windowSeconds: WINDOW_SECONDS_MIN, by: "service" });
+  const bad = ({ sum }: WindowSum): number =>
     (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + (sum[FIELD.refused] ?? 0);
   const witnesses = Map.groupBy(
-    heard.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
+    sums.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
     ({ record: { facts: one } }) =>
       edgeId(naming.caller(one.source), naming.called(one.service, one.destination), one.protocol),
   );
-  return merged(oneWord(heard), naming).flatMap((edge) => {
+  return merged(preferSourceReports(sums), naming).flatMap((edge) => {
     const { id, health, figures, problem = "" } = edgeView(edge, WINDOW_SECONDS_MIN);
     const { successRatio = 1, refusedRatio = 0 } = figures;
     if (health !== "failing" && (health !== "degraded" || refusedRatio < REFUSED_RATIO)) return [];
@@ -116,25 +116,25 @@ interface History {
   readonly records: Iterable<SummedEdge>;
 }
 
-function heardIn(history: History, { nowMs, windowSeconds }: GraphQuestion): Heard[] {
+function windowSumsOf(history: History, { nowMs, windowSeconds }: GraphQuery): WindowSum[] {
   const window = windowBefore(nowMs, windowSeconds * 1000, EDGE_REPORT_INTERVAL_MS);
   const sinceMs = window.firstSlot * window.slotMs;
   return [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
     record.sum(sum, window);
-    return { record, sum, answers: record.answersSince(sinceMs) };
+    return { record, sum, responses: record.failedResponsesSince(sinceMs) };
   });
 }
 
 /** The calls of a window (FIELDS numbers) by the host of the called service, or UNKNOWN. Each call counts once. */
 export function sumsByService(history: History, window: Window): Map<string, Float64Array> {
-  const heard = [...history.records].map((record) => {
+  const recordSums = [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
     record.sum(sum, window);
-    return { record, sum, answers: [] };
+    return { record, sum, responses: [] };
   });
   const sums = new Map<string, Float64Array>();
-  for (const { record, sum } of oneWord(heard)) {
+  for (const { record, sum } of preferSourceReports(recordSums)) {
     const known = sums.get(record.facts.service);
     if (known === undefined) sums.set(record.facts.service, sum);
     else addTo(known, sum);
@@ -143,9 +143,9 @@ export function sumsByService(history: History, window: Window): Map<string, Flo
 }
 
 /** Of two words on the same traffic, one. */
-function oneWord(heard: readonly Heard[]): Heard[] {
-  const groups = new Map<string, Heard[]>();
-  for (const one of heard) {
+function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
+  const groups = new Map<string, WindowSum[]>();
+  for (const one of sums) {
     const { source, destination, service, protocol } = one.record.facts;
     const key = JSON.stringify([
       source.identity,
@@ -171,27 +171,27 @@ function oneWord(heard: readonly Heard[]): Heard[] {
 
 /** A connection that policy denies ends without a reason: only the called end knows that it was refused. */
 function withDenials(
-  bySource: readonly Heard[],
-  byDestination: readonly Heard[],
-): readonly Heard[] {
+  bySource: readonly WindowSum[],
+  byDestination: readonly WindowSum[],
+): readonly WindowSum[] {
   const [first, ...others] = bySource;
   if (first === undefined || first.record.facts.protocol === "http") return bySource;
   const sum = first.sum.slice();
-  const answers = [...first.answers];
-  for (const told of byDestination) {
-    const denied = told.sum[FIELD.refused] ?? 0;
+  const responses = [...first.responses];
+  for (const reported of byDestination) {
+    const denied = reported.sum[FIELD.refused] ?? 0;
     sum[FIELD.refused] = (sum[FIELD.refused] ?? 0) + denied;
     sum[FIELD.broken] = Math.max(0, (sum[FIELD.broken] ?? 0) - denied);
     // Counted at both ends, not always in the same moment.
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.refused] ?? 0);
-    answers.push(...told.answers);
+    responses.push(...reported.responses);
   }
-  return [{ ...first, sum, answers }, ...others];
+  return [{ ...first, sum, responses }, ...others];
 }
 
-function merged(heard: readonly Heard[], naming: Naming): Edge[] {
+function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
   const edges = new Map<string, Edge>();
-  for (const { record, sum, answers } of heard) {
+  for (const { record, sum, responses } of sums) {
     const { source, destination, service, protocol, security } = record.facts;
     const from = naming.caller(source);
     const to = naming.called(service, destination);
@@ -204,13 +204,13 @@ function merged(heard: readonly Heard[], naming: Naming): Edge[] {
         destination: to,
         protocol,
         sum: new Float64Array(FIELDS),
-        answers: [],
+        responses: [],
         weights,
       };
       edges.set(id, edge);
     }
     addTo(edge.sum, sum);
-    edge.answers.push(...answers);
+    edge.responses.push(...responses);
     // By requests and connections; an open connection that only moves bytes still has a lock or none.
     edge.weights[security] +=
       (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + (isIdle(sum) ? 0 : 1e-6);
@@ -227,10 +227,10 @@ export function addTo(sum: Float64Array, more: Float64Array): void {
 
 /** What the ends of an edge are called, and which of them are the same. */
 class Naming {
-  readonly #facts: MeshFacts;
+  readonly #facts: MeshIndex;
   readonly #by: "service" | "workload";
 
-  constructor(facts: MeshFacts, by: "service" | "workload") {
+  constructor(facts: MeshIndex, by: "service" | "workload") {
     this.#facts = facts;
     this.#by = by;
   }
@@ -286,7 +286,7 @@ function nodeView(
   node: Node,
   sum: Float64Array,
   windowSeconds: number,
-  facts: MeshFacts,
+  facts: MeshIndex,
 ): NodeView {
   const endpoints = node.id.startsWith("service/")
     ? facts.endpointsOf(node.id.slice("service/".length))
@@ -302,7 +302,7 @@ function nodeView(
 }
 
 function edgeView(
-  { source, destination, protocol, sum, answers, weights }: Edge,
+  { source, destination, protocol, sum, responses, weights }: Edge,
   windowSeconds: number,
 ): EdgeView {
   return {
@@ -313,15 +313,15 @@ function edgeView(
     mtls: mtlsOf(weights),
     health: healthOf(sum),
     figures: figuresOf(sum, windowSeconds),
-    problem: problemOf(sum, answers),
+    problem: problemOf(sum, responses),
     ...((refusedRatioOf(sum) ?? 0) > 0 && destination !== ELSEWHERE
-      ? { explain: { from: askedAs(source), to: askedAs(destination) } }
+      ? { explain: { from: explainNameOf(source), to: explainNameOf(destination) } }
       : {}),
   };
 }
 
 /** A node's name for `meshctl explain`: a service's host, NAMESPACE/NAME of a workload, a SPIFFE ID or a host's name. */
-const askedAs = (node: Node): string =>
+const explainNameOf = (node: Node): string =>
   node === CLIENTS ? PLAINTEXT : node.id.slice(node.id.indexOf("/") + 1);
 
 function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
@@ -329,9 +329,9 @@ function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
   return none > 0 ? "none" : "unknown";
 }
 
-const TROUBLE = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
+const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
 /** What is wrong first, then the busiest. */
-const byTrouble = (a: EdgeView, b: EdgeView): number =>
-  TROUBLE[a.health] - TROUBLE[b.health] ||
+const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
+  HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
   b.figures.requestsPerSecond - a.figures.requestsPerSecond ||
   (a.id < b.id ? -1 : 1);

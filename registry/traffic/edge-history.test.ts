@@ -12,7 +12,7 @@ import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
-import { MeshFacts } from "../model/mesh-index.ts";
+import { MeshIndex } from "../model/mesh-index.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "./edge-history.ts";
 
@@ -46,7 +46,7 @@ const endpoint = (workload: string): CatalogEndpoint => ({
   ports: [],
   hasAgent: true,
 });
-const facts = new MeshFacts(
+const facts = new MeshIndex(
   {
     resources: documents.map((document) => ({ document, revision: 1 })),
     hosts: Object.entries(HOSTS).map(([name, host]) => ({
@@ -88,9 +88,9 @@ beforeEach(() => {
   history = new EdgeHistory({ clock, log: SILENT_LOG });
 });
 
-const tell = (host: string, edges: readonly EdgeSample[], overMs = 5_000, omitted = 0): void => {
+const report = (host: string, edges: readonly EdgeSample[], overMs = 5_000, omitted = 0): void => {
   clock.pass(5_000);
-  history.hear(host, { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted }, facts);
+  history.onReport(host, { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted }, facts);
 };
 const graph = (windowSeconds = 60, by: "service" | "workload" = "service"): GraphView =>
   graphOf(history, facts, { nowMs: clock.wallMs(), windowSeconds, by });
@@ -98,7 +98,7 @@ const graph = (windowSeconds = 60, by: "service" | "workload" = "service"): Grap
 describe("a host's word on traffic", () => {
   test("counts for its own workloads and for itself, at either end", () => {
     const byHost = sample(UNKNOWN, "shop");
-    tell("vm1", [
+    report("vm1", [
       sample("web", "shop"),
       { ...byHost, source: { ...byHost.source, identity: hostIdentity("mesh.test", "vm1") } },
       sample(UNKNOWN, "web", { reporter: "destination", security: "none" }),
@@ -169,7 +169,7 @@ describe("a host's word on traffic", () => {
       "unknown_peer",
     ],
   ])("is refused and counted %s", (_what, parts, reason) => {
-    tell("vm1", [sample("web", "shop", parts)]);
+    report("vm1", [sample("web", "shop", parts)]);
     expect(history.refused).toEqual({ [reason]: 1 });
     expect([...history.records]).toEqual([]);
   });
@@ -180,19 +180,19 @@ describe("a host's word on traffic", () => {
       namespace: "default",
       identity: "spiffe://mesh.test/ns/default/sa/ghost",
     };
-    tell("vm1", [sample(UNKNOWN, "web", { reporter: "destination", source })]);
+    report("vm1", [sample(UNKNOWN, "web", { reporter: "destination", source })]);
     expect(history.refused).toEqual({ unknown_peer: 1 });
   });
 
   test("names a plaintext destination only as far as the mesh knows it", () => {
     const destination = { workload: "made-up", namespace: "default", identity: UNKNOWN };
-    tell("vm1", [sample("web", "shop", { destination, security: "none" })]);
+    report("vm1", [sample("web", "shop", { destination, security: "none" })]);
     expect([...history.records].map(({ facts: f }) => f.destination.workload)).toEqual([UNKNOWN]);
   });
 
   test("that comes too often is left out and counted", () => {
-    tell("vm1", [sample("web", "shop")]);
-    history.hear(
+    report("vm1", [sample("web", "shop")]);
+    history.onReport(
       "vm1",
       {
         type: "edges",
@@ -212,18 +212,18 @@ describe("the graph", () => {
     const rates = new Set<string>();
     for (let i = 0; i < 40; i++) {
       clock.pass(137);
-      tell("vm1", [sample("web", "shop", { requests: 51.37 })], 5_137);
+      report("vm1", [sample("web", "shop", { requests: 51.37 })], 5_137);
       if (i > 13) rates.add(graph().edges[0]?.figures.requestsPerSecond.toFixed(3) ?? "none");
     }
     expect([...rates]).toEqual(["10.000"]);
   });
 
   test("takes the source's word where both ends told, and the destination's where only it did", () => {
-    const heard = { reporter: "destination", failed: 0 } as const;
-    tell("vm1", [
+    const atDestination = { reporter: "destination", failed: 0 } as const;
+    report("vm1", [
       sample("web", "shop", { failed: 300, answers: [{ status: 503, flags: "UF", count: 300 }] }),
     ]);
-    tell("vm2", [sample("web", "shop", heard), sample("visitor", "shop", heard)]);
+    report("vm2", [sample("web", "shop", atDestination), sample("visitor", "shop", atDestination)]);
     clock.pass(10_000);
     const [failing, ok] = graph().edges;
     expect(failing).toMatchObject({ health: "failing", source: "service/web.default.mesh" });
@@ -239,7 +239,7 @@ describe("the graph", () => {
   });
 
   test("adds up versions by service, and tells them apart by workload", () => {
-    tell("vm1", [
+    report("vm1", [
       sample("web", "shop"),
       sample("web", "shop", {
         requests: 300,
@@ -270,14 +270,14 @@ describe("the graph", () => {
       ["service/shop.default.mesh", "idle"],
       ["service/web.default.mesh", "idle"],
     ]);
-    tell("vm1", [sample("web", "shop")]);
+    report("vm1", [sample("web", "shop")]);
     clock.pass(120_000);
     expect(graph().edges).toMatchObject([
       { health: "idle", figures: { requests: 0, p50Ms: undefined } },
     ]);
     expect(graph(3_600).edges).toMatchObject([{ health: "ok", figures: { requests: 600 } }]);
     clock.pass(2 * HOUR_MS);
-    tell("vm1", []);
+    report("vm1", []);
     expect(graph().edges).toEqual([]);
   });
 
@@ -285,8 +285,8 @@ describe("the graph", () => {
     const tcp = { protocol: "tcp", requests: 0, latencies: [], opened: 600 } as const;
     for (const broken of [0, 600]) {
       const denied = { ...tcp, answers: [{ status: 403, flags: "-", count: 600 }] };
-      tell("vm1", [sample("web", "shop", { ...tcp, broken })]);
-      tell("vm2", [sample("web", "shop", { ...denied, reporter: "destination" })]);
+      report("vm1", [sample("web", "shop", { ...tcp, broken })]);
+      report("vm2", [sample("web", "shop", { ...denied, reporter: "destination" })]);
       clock.pass(10_000);
       expect(graph().edges).toMatchObject([
         {
@@ -303,7 +303,7 @@ describe("the graph", () => {
   test("calls refusals by policy degraded, and connections that break failing", () => {
     const refused = { answers: [{ status: 403, flags: "-", count: 600 }] };
     const broken = { protocol: "tcp", requests: 0, opened: 10, broken: 4, latencies: [] } as const;
-    tell("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
+    report("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
     clock.pass(10_000);
     expect(graph().edges.map(({ health, problem }) => [health, problem])).toEqual([
       ["failing", "40 % of connections were not opened or broke off"],
@@ -321,7 +321,7 @@ describe("bounds", () => {
       }),
     );
   /** Knows every workload that is asked for. */
-  const anybody = Object.assign(Object.create(facts) as MeshFacts, {
+  const permissiveFacts = Object.assign(Object.create(facts) as MeshIndex, {
     workload: () => ({
       identity: shopV2.identity,
       hosts: { has: () => true },
@@ -335,10 +335,10 @@ describe("bounds", () => {
       ...edge,
       source: { ...edge.source, identity: shopV2.identity },
     }));
-    history.hear(
+    history.onReport(
       host,
       { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges: own, omitted: 0 },
-      anybody,
+      permissiveFacts,
     );
   };
 
@@ -370,8 +370,8 @@ describe("bounds", () => {
   });
 
   test("what agents could not itemise is added up", () => {
-    tell("vm1", [], 5_000, 7);
-    tell("vm1", [], 5_000, 3);
+    report("vm1", [], 5_000, 7);
+    report("vm1", [], 5_000, 3);
     expect(graph().notes).toEqual({ omitted: 10, evicted: 0, refused: {} });
   });
 });

@@ -7,7 +7,7 @@ import {
 } from "../../agent/api/session/edges.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import type { MeshFacts } from "../model/mesh-index.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
 
@@ -22,10 +22,10 @@ export const REPORT_INTERVAL_MIN_MS = EDGE_REPORT_INTERVAL_MS / 5;
 
 export type Refused = EdgeRefusal | "too_often" | "too_many_edges";
 
-interface Teller {
+interface ReporterState {
   edges: number;
   /** Monotonic. */
-  heardAtMs: number;
+  reportedAtMs: number;
   hasBeenWarnedOf: boolean;
 }
 
@@ -33,7 +33,7 @@ export class EdgeHistory {
   readonly #deps: { readonly clock: Clock; readonly log: Log };
   /** The one that was silent for longest comes first. */
   readonly #records = new Map<string, EdgeRecord>();
-  readonly #tellers = new Map<string, Teller>();
+  readonly #reporters = new Map<string, ReporterState>();
   readonly #refused = new Map<Refused, number>();
   /** No edge was last reported before this. It saves most searches for the first entry, which must skip all moved ones. */
   #oldestMs = Number.NEGATIVE_INFINITY;
@@ -58,28 +58,28 @@ export class EdgeHistory {
   }
 
   /** `host`: as its certificate proves. */
-  hear(host: string, report: EdgeReport, facts: MeshFacts): void {
+  onReport(host: string, report: EdgeReport, facts: MeshIndex): void {
     const nowMs = this.#deps.clock.wallMs();
-    const heardAtMs = this.#deps.clock.nowMs();
-    const teller = this.#tellerOf(host);
-    if (heardAtMs - teller.heardAtMs < REPORT_INTERVAL_MIN_MS) {
-      this.#refuse(host, teller, "too_often", report.edges.length);
+    const reportedAtMs = this.#deps.clock.nowMs();
+    const state = this.#reporterOf(host);
+    if (reportedAtMs - state.reportedAtMs < REPORT_INTERVAL_MIN_MS) {
+      this.#refuse(host, state, "too_often", report.edges.length);
       return;
     }
-    teller.heardAtMs = heardAtMs;
+    state.reportedAtMs = reportedAtMs;
     this.#omitted += report.omitted;
     this.#forgetOld(nowMs);
     for (const sample of report.edges) {
       const refusal =
         refusalOf(sample, host, facts) ??
-        this.#add(host, teller, normalized(sample, facts), report.overMs, nowMs);
-      if (refusal !== undefined) this.#refuse(host, teller, refusal, 1);
+        this.#add(host, state, normalized(sample, facts), report.overMs, nowMs);
+      if (refusal !== undefined) this.#refuse(host, state, refusal, 1);
     }
   }
 
   #add(
     host: string,
-    teller: Teller,
+    state: ReporterState,
     sample: EdgeSample,
     overMs: number,
     nowMs: number,
@@ -87,16 +87,16 @@ export class EdgeHistory {
     const key = keyOf(host, sample);
     let record = this.#records.get(key);
     if (record === undefined) {
-      if (teller.edges >= EDGES_PER_HOST_MAX) return "too_many_edges";
+      if (state.edges >= EDGES_PER_HOST_MAX) return "too_many_edges";
       if (this.#records.size >= EDGES_MAX && !this.#evictFirst(nowMs)) {
         this.#omitted += sample.requests + sample.opened;
         return undefined;
       }
       record = new EdgeRecord(host, sample);
-      teller.edges++;
+      state.edges++;
     } else this.#records.delete(key); // to come back as the last
     this.#records.set(key, record);
-    record.heardAtMs = nowMs;
+    record.reportedAtMs = nowMs;
     this.#oldestMs = Math.min(this.#oldestMs, nowMs); // The wall clock can go back.
     record.add(sample, nowMs - overMs, nowMs);
     return undefined;
@@ -118,26 +118,26 @@ export class EdgeHistory {
     const [first] = this.#oldestMs > untilMs ? [] : this.#records;
     if (first === undefined) return false;
     const [key, record] = first;
-    this.#oldestMs = record.heardAtMs;
-    if (record.heardAtMs > untilMs) return false;
+    this.#oldestMs = record.reportedAtMs;
+    if (record.reportedAtMs > untilMs) return false;
     this.#records.delete(key);
-    this.#tellerOf(record.host).edges--;
+    this.#reporterOf(record.host).edges--;
     return true;
   }
 
   /** Hosts are members, so bounded by the store. */
-  #tellerOf(host: string): Teller {
-    const known = this.#tellers.get(host);
+  #reporterOf(host: string): ReporterState {
+    const known = this.#reporters.get(host);
     if (known !== undefined) return known;
-    const made = { edges: 0, heardAtMs: Number.NEGATIVE_INFINITY, hasBeenWarnedOf: false };
-    this.#tellers.set(host, made);
+    const made = { edges: 0, reportedAtMs: Number.NEGATIVE_INFINITY, hasBeenWarnedOf: false };
+    this.#reporters.set(host, made);
     return made;
   }
 
-  #refuse(host: string, teller: Teller, reason: Refused, count: number): void {
+  #refuse(host: string, state: ReporterState, reason: Refused, count: number): void {
     this.#refused.set(reason, (this.#refused.get(reason) ?? 0) + count);
-    if (teller.hasBeenWarnedOf) return;
-    teller.hasBeenWarnedOf = true;
+    if (state.hasBeenWarnedOf) return;
+    state.hasBeenWarnedOf = true;
     this.#deps.log.warn(
       "a host told of traffic what it may not: counted and left out; expected for seconds after a deletion, otherwise look at that host",
       { host, reason },

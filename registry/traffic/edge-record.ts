@@ -1,10 +1,10 @@
 // One edge's last hour, of bounded size: slots of SLOT_MS for the last minutes, one of a minute for the hour. What a report tells of
 // [from, to) is spread over the slots it overlaps, so that a steady rate shows as steady, however reports and slots fall.
 import {
+  DENIAL_STATUSES,
   type EdgeSample,
-  type FailedAnswer,
+  type FailedResponse,
   HISTOGRAM_BOUNDS,
-  REFUSALS,
 } from "../../agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
@@ -15,7 +15,7 @@ export const MINUTE_MS = 60_000;
 /** An hour, and the two that a window of an hour may reach over it. */
 export const MINUTES = 62;
 /** Kinds of failed answers of the last reports that are remembered by name. */
-export const ANSWERS_KEPT = 48;
+export const FAILED_RESPONSES_MAX = 48;
 
 /** Where each number stands in a slot; latencies follow. */
 export const FIELD = {
@@ -31,7 +31,7 @@ export const FIELD = {
 } as const;
 export const FIELDS = FIELD.latencies + HISTOGRAM_BOUNDS.length + 1;
 
-interface HeardAnswer extends FailedAnswer {
+interface TimedResponse extends FailedResponse {
   readonly atMs: number;
 }
 
@@ -108,10 +108,10 @@ export class EdgeRecord {
   /** The host whose word it is. */
   readonly host: string;
   readonly facts: EdgeFacts;
-  heardAtMs = 0;
+  reportedAtMs = 0;
   readonly #fine = new Ring(SLOT_MS, SLOTS);
   readonly #minutes = new Ring(MINUTE_MS, MINUTES);
-  #answers: HeardAnswer[] = [];
+  #failedResponses: TimedResponse[] = [];
 
   constructor(host: string, sample: EdgeSample) {
     const { reporter, source, destination, service, protocol, security } = sample;
@@ -124,8 +124,8 @@ export class EdgeRecord {
     this.#fine.add(amounts, fromMs, toMs);
     this.#minutes.add(amounts, fromMs, toMs);
     if (sample.answers.length === 0) return;
-    const heard = sample.answers.map((answer) => ({ ...answer, atMs: toMs }));
-    this.#answers = [...this.#answers, ...heard].slice(-ANSWERS_KEPT);
+    const timed = sample.answers.map((response) => ({ ...response, atMs: toMs }));
+    this.#failedResponses = [...this.#failedResponses, ...timed].slice(-FAILED_RESPONSES_MAX);
   }
 
   /** Adds this window to `sum` (FIELDS numbers). */
@@ -135,13 +135,13 @@ export class EdgeRecord {
   }
 
   /** Failed answers told of within the window, as far as they are remembered. */
-  answersSince(fromMs: number): readonly FailedAnswer[] {
-    return this.#answers.filter(({ atMs }) => atMs >= fromMs);
+  failedResponsesSince(fromMs: number): readonly FailedResponse[] {
+    return this.#failedResponses.filter(({ atMs }) => atMs >= fromMs);
   }
 }
 
 /** A record of this server, or another server's sums of one. */
-export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "answersSince">;
+export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "failedResponsesSince">;
 
 function amountsOf(sample: EdgeSample): Float64Array {
   const amounts = new Float64Array(FIELDS);
@@ -156,7 +156,7 @@ function amountsOf(sample: EdgeSample): Float64Array {
     amounts[FIELD[name]] = sample[name];
   }
   amounts[FIELD.refused] = sample.answers
-    .filter(({ status }) => REFUSALS.includes(status))
+    .filter(({ status }) => DENIAL_STATUSES.includes(status))
     .reduce((sum, { count }) => sum + count, 0);
   for (const [bucket, count] of sample.latencies) {
     const at = FIELD.latencies + bucket;

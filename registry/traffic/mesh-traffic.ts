@@ -3,7 +3,7 @@
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "../../agent/api/session/edges.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import { fitting, lacking, type OtherServers } from "../peers/other-servers.ts";
+import { fitting, missingDataMessage, type OtherServers } from "../peers/other-servers.ts";
 import { sumsByService } from "./edge-graph.ts";
 import type { EdgeHistory } from "./edge-history.ts";
 import { MINUTE_MS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
@@ -28,7 +28,7 @@ type Minute = ReturnType<typeof minuteShare.parse>;
 
 export interface MeshTrafficDeps {
   readonly edges: EdgeHistory;
-  readonly series: Pick<TrafficSeries, "hearMinute">;
+  readonly series: Pick<TrafficSeries, "recordMinute">;
   readonly others: OtherServers;
   readonly hub: { readonly connectedHosts: readonly string[] };
   readonly clock: Clock;
@@ -49,7 +49,7 @@ export class MeshTraffic {
   /** The records are good for this window only. Never rejects. */
   async read(window: Window, deadlineMs?: number): Promise<WholeTraffic> {
     const { edges, others, hub } = this.#deps;
-    const { shares, missing } = await others.ask({
+    const { shares, missing } = await others.query({
       ...{ topic: "traffic", body: window, schema: trafficShare },
       sinceMs: window.firstSlot * window.slotMs,
       ...(deadlineMs === undefined ? {} : { deadlineMs }),
@@ -66,7 +66,10 @@ export class MeshTraffic {
       omitted: all.reduce((sum, one) => sum + one.omitted, 0),
       evicted: all.reduce((sum, one) => sum + one.evicted, 0),
       refused: Object.fromEntries(refused),
-      missing: [...missing, ...cut.map(({ url }) => lacking(url, "not all of its edges fit"))],
+      missing: [
+        ...missing,
+        ...cut.map(({ url }) => missingDataMessage(url, "not all of its edges fit")),
+      ],
     };
   }
 
@@ -85,7 +88,7 @@ export class MeshTraffic {
   }
 
   /** Feeds the series while there are other servers. Call it when the list of servers changes. */
-  follow(): void {
+  startFeeding(): void {
     const { others, clock, timers, log } = this.#deps;
     if (this.#isStopped || this.#timer !== undefined || others.isAlone) return;
     const intoMs = clock.wallMs() % MINUTE_MS;
@@ -97,7 +100,7 @@ export class MeshTraffic {
         )
         .finally(() => {
           this.#timer = undefined;
-          this.follow();
+          this.startFeeding();
         });
     });
   }
@@ -111,10 +114,10 @@ export class MeshTraffic {
   async #feed(): Promise<void> {
     const { others, series, clock } = this.#deps;
     const minute = Math.floor(clock.wallMs() / MINUTE_MS) - 1;
-    const question = { topic: "minute", body: { minute }, schema: minuteShare };
-    const told = await others.askFirst({ ...question, deadlineMs: 2 * GATHER_DEADLINE_MS });
-    const { sums, isWhole } = told ?? (await this.minute(minute));
-    series.hearMinute(minute, new Map(sums.map(([host, sum]) => [host, dense(sum)])), isWhole);
+    const query = { topic: "minute", body: { minute }, schema: minuteShare };
+    const fromFirst = await others.queryFirst({ ...query, deadlineMs: 2 * GATHER_DEADLINE_MS });
+    const { sums, isWhole } = fromFirst ?? (await this.minute(minute));
+    series.recordMinute(minute, new Map(sums.map(([host, sum]) => [host, dense(sum)])), isWhole);
   }
 
   async #sum(minute: number): Promise<Minute> {

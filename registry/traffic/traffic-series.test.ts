@@ -8,7 +8,7 @@ import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, type EdgeSample, UNKNOWN } from "../../agent/api/session/edges.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { sample, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
-import { MeshFacts } from "../model/mesh-index.ts";
+import { MeshIndex } from "../model/mesh-index.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { EdgeRecord } from "./edge-record.ts";
 import { readSeries, writeSeries } from "./series-file.ts";
@@ -20,7 +20,7 @@ const START_MS = 20_000 * DAY_MS;
 const HOSTS = ["vm1", "vm2", "vm3"];
 const hostOf = (name: string): string => `${name}.default.mesh`;
 
-function factsOf(names: readonly string[]): MeshFacts {
+function factsOf(names: readonly string[]): MeshIndex {
   const spec = {
     ...{ hosts: ["vm2"], serviceAccount: "shop", process: { user: "nobody" } },
     services: [{ name: "shop", ports: [{ port: 80 }] }],
@@ -35,12 +35,12 @@ function factsOf(names: readonly string[]): MeshFacts {
     ...{ host: hostOf(name), name, namespace: "default", vip4: "", vip6: "", ports: [] },
   }));
   const state = { resources: [{ document, revision: 1 }], hosts };
-  return new MeshFacts(state, { services, endpoints: new Map() }, TRUST_DOMAIN);
+  return new MeshIndex(state, { services, endpoints: new Map() }, TRUST_DOMAIN);
 }
 
 let [passedMs, jumpedMs] = [0, 0];
 const clock = { nowMs: () => passedMs, wallMs: () => START_MS + passedMs + jumpedMs };
-let facts: MeshFacts;
+let facts: MeshIndex;
 let edges: EdgeHistory;
 let series: TrafficSeries;
 beforeEach(() => {
@@ -57,13 +57,13 @@ const call = (host: string, service: string, parts: Partial<EdgeSample> = {}): E
   service: hostOf(service),
 });
 
-function minutes(count: number, told: { readonly [host: string]: readonly EdgeSample[] }): void {
+function minutes(count: number, reports: { readonly [host: string]: readonly EdgeSample[] }): void {
   for (let i = 0; i < count; i++) {
     passedMs += MINUTE_MS;
-    for (const [host, list] of Object.entries(told)) {
+    for (const [host, list] of Object.entries(reports)) {
       series.beforeReport();
       const report = { format: EDGES_FORMAT, overMs: MINUTE_MS, edges: list, omitted: 0 } as const;
-      edges.hear(host, { type: "edges", ...report }, facts);
+      edges.onReport(host, { type: "edges", ...report }, facts);
     }
   }
   expect(edges.refused).toEqual({});
@@ -164,11 +164,11 @@ test("a service beyond the bound is not kept, counts for the mesh, and inherits 
   const names = Array.from({ length: SERIES_MAX + 1 }, (_, i) => `s${i}`);
   const last = `s${SERIES_MAX}`;
   facts = factsOf(names);
-  const told = HOSTS.map((host, i) => [
+  const reports = HOSTS.map((host, i) => [
     host,
     names.slice(i * 700, (i + 1) * 700).map((name) => call(host, name)),
   ]);
-  minutes(1, Object.fromEntries(told));
+  minutes(1, Object.fromEntries(reports));
   expect(valuesOf("hour").requestsPerSecond.at(-1)).toBe(10 * names.length);
   expect(series.view("hour", hostOf(last)).isKept).toBe(false);
   facts = factsOf(names.slice(1));

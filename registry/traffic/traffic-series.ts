@@ -6,7 +6,7 @@
 import type { Measure, SeriesRange, SeriesView } from "../../agent/api/operator/series.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/session/edges.ts";
 import type { Clock } from "../../agent/base/clock.ts";
-import type { MeshFacts } from "../model/mesh-index.ts";
+import type { MeshIndex } from "../model/mesh-index.ts";
 import { REPORT_OVER_MAX_MS } from "../push/edge-message.ts";
 import { figuresOf, isIdle } from "./edge-figures.ts";
 import { addTo, sumsByService } from "./edge-graph.ts";
@@ -63,7 +63,7 @@ export interface SavedSeries {
 export interface TrafficSeriesDeps {
   readonly clock: Clock;
   readonly edges: EdgeHistory;
-  facts(): MeshFacts;
+  facts(): MeshIndex;
   hasOtherServers?(): boolean;
 }
 
@@ -78,10 +78,10 @@ export class TrafficSeries {
   readonly #next = { hour: 0, day: 0 };
   #offsetMs = Number.NEGATIVE_INFINITY;
   /** The inputs of the last sums of the steps that are not final. */
-  readonly #drafted = new Map<SeriesRange, { tick: number; facts: WeakRef<MeshFacts> }>();
+  readonly #drafted = new Map<SeriesRange, { tick: number; facts: WeakRef<MeshIndex> }>();
   /** When a service last found no place. */
   #fullAtMs: number;
-  #heardAtMs = Number.NEGATIVE_INFINITY;
+  #reportedAtMs = Number.NEGATIVE_INFINITY;
   /** The whole mesh's sums by minute and service. */
   readonly #shared = new Map<number, ReadonlyMap<string, Float64Array>>();
   #partial: readonly number[];
@@ -99,11 +99,11 @@ export class TrafficSeries {
 
   /** Call before the history hears a report, because the history then overwrites its oldest minutes. */
   beforeReport(): void {
-    this.#heardAtMs = this.#catchUp();
+    this.#reportedAtMs = this.#catchUp();
   }
 
   /** A minute of all servers, by service. It has no effect on a step that is final. */
-  hearMinute(minute: number, sums: ReadonlyMap<string, Float64Array>, isWhole: boolean): void {
+  recordMinute(minute: number, sums: ReadonlyMap<string, Float64Array>, isWhole: boolean): void {
     this.#catchUp();
     for (const old of this.#shared.keys())
       if (Math.abs(minute - old) >= SHARED_MINUTES) this.#shared.delete(old);
@@ -218,7 +218,7 @@ export class TrafficSeries {
   /** Of the minutes [first, end), by service. */
   #sums(first: number, end: number): ReadonlyMap<string, Float64Array> {
     const own = (firstSlot: number, endSlot: number): Map<string, Float64Array> =>
-      firstSlot * MINUTE_MS > this.#heardAtMs
+      firstSlot * MINUTE_MS > this.#reportedAtMs
         ? new Map()
         : sumsByService(this.#deps.edges, { slotMs: MINUTE_MS, firstSlot, endSlot });
     const minutes = Array.from({ length: end - first }, (_, i) => first + i);
@@ -234,7 +234,7 @@ export class TrafficSeries {
   }
 
   /** Only declared services get a place, so a host cannot fill the places with invented names. */
-  #admit(host: string, facts: MeshFacts): Series | undefined {
+  #admit(host: string, facts: MeshIndex): Series | undefined {
     if (!facts.services.has(host)) return undefined;
     const nowMs = this.#deps.clock.wallMs();
     if (this.#services.size >= SERIES_MAX) {

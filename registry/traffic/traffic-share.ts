@@ -5,7 +5,7 @@ import { fitting } from "../peers/other-servers.ts";
 import { edgeSample } from "../push/edge-message.ts";
 import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
 import {
-  ANSWERS_KEPT,
+  FAILED_RESPONSES_MAX,
   FIELDS,
   FINE_WINDOW_MS_MAX,
   MINUTE_MS,
@@ -52,7 +52,7 @@ export const trafficShare = z.strictObject({
         host: hostName,
         facts: edgeFacts,
         sum: sparseSum,
-        answers: z.array(edgeSample.shape.answers.element).max(ANSWERS_KEPT),
+        answers: z.array(edgeSample.shape.answers.element).max(FAILED_RESPONSES_MAX),
       }),
     )
     .max(EDGES_MAX),
@@ -90,13 +90,13 @@ export function trafficShareOf(
   const all = [...history.records].map((record) => {
     record.sum(sum.fill(0), window);
     const answers = record
-      .answersSince(window.firstSlot * window.slotMs)
+      .failedResponsesSince(window.firstSlot * window.slotMs)
       .map(({ status, flags, count }) => ({ status, flags, count }));
     return { host: record.host, facts: record.facts, sum: sparse(sum), answers };
   });
   const busy = all.filter(({ sum }) => sum.length > 0);
-  const inTurns = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
-  const edges = fitting([...inTurns, ...all.filter(({ sum }) => sum.length === 0)]);
+  const interleaved = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
+  const edges = fitting([...interleaved, ...all.filter(({ sum }) => sum.length === 0)]);
   const isCut = edges.length < busy.length;
   const { omitted, evicted, refused } = history;
   return { edges, isCut, connected, omitted, evicted, refused };
@@ -107,5 +107,5 @@ export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
   edges.map(({ host, facts, sum, answers }) => ({
     ...{ host, facts },
     sum: (into) => void dense(sum, into as Float64Array<ArrayBuffer>),
-    answersSince: () => answers,
+    failedResponsesSince: () => answers,
   }));

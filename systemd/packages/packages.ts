@@ -102,10 +102,10 @@ function write(path: string, text: string | Uint8Array, mode = 0o644): void {
 }
 
 /** Directories too; `umask` and the time of the build leave no trace. */
-function settle(directory: string, epoch: number): void {
+function normalizeTree(directory: string, epoch: number): void {
   for (const entry of readdirSync(directory, { withFileTypes: true })) {
     const path = join(directory, entry.name);
-    if (entry.isDirectory()) settle(path, epoch);
+    if (entry.isDirectory()) normalizeTree(path, epoch);
     else utimesSync(path, epoch, epoch);
   }
   chmodSync(directory, 0o755);
@@ -149,7 +149,7 @@ function makeDeb(input: PackageInput, tree: string, files: readonly string[]): s
   };
   for (const [name, call] of Object.entries(scripts))
     write(join(tree, "DEBIAN", name), script(call), 0o755);
-  settle(tree, epoch);
+  normalizeTree(tree, epoch);
   const name = `ironmesh_${version}_${architecture.deb}.deb`;
   const compression = input.isUncompressed === true ? ["-Znone"] : ["-Zxz", `-z${XZ_LEVEL}`];
   const how = ["--root-owner-group", ...compression, "--threads-max=1"];
@@ -160,7 +160,7 @@ function makeDeb(input: PackageInput, tree: string, files: readonly string[]): s
 function makeRpm(input: PackageInput, work: string, files: readonly string[]): string {
   const { architecture, version, epoch, directory } = input;
   const tree = join(work, "tree");
-  settle(tree, epoch);
+  normalizeTree(tree, epoch);
   const spec = `
 # The executable ends with the program's own code, which strip would cut off.
 %global __os_install_post %{nil}

@@ -45,17 +45,17 @@ export function publish(input: RepositoryInput): string {
   const built = join(directory, "releases", version, "SHA256SUMS.unsigned");
   if (existsSync(built) && readFileSync(built, "utf8") !== sums)
     throw new Error(`${directory} has ${version} with other bytes: publish a later commit`);
-  place(built, (draft) => writeFileSync(draft, sums));
+  writeAtomically(built, (draft) => writeFileSync(draft, sums));
   for (const name of names) {
     const path = join(directory, pathOf(name, version));
     if (existsSync(path)) continue;
-    place(path, (draft) => {
+    writeAtomically(path, (draft) => {
       copyFileSync(join(input.packages, name), draft);
       if (name.endsWith(".rpm")) signRpm(draft, key);
     });
   }
   const exported = run(directory, "gpg", "--batch", "--armor", "--export", ...keys);
-  place(join(directory, "ironmesh.asc"), (draft) => writeFileSync(draft, exported));
+  writeAtomically(join(directory, "ironmesh.asc"), (draft) => writeFileSync(draft, exported));
   indexApt(directory, keys);
   indexRpm(directory, key);
   signChecksums(directory, key);
@@ -117,10 +117,10 @@ function indexApt(directory: string, keys: readonly string[]): void {
       ["Packages.gz", gzipSync(text)],
     ] as const) {
       const path = join(suite, `main/binary-${deb}`, name);
-      place(path, (draft) => writeFileSync(draft, bytes));
+      writeAtomically(path, (draft) => writeFileSync(draft, bytes));
       // A client with the previous InRelease still finds the index that it names.
       const byHash = join(dirname(path), "by-hash/SHA256", digest("sha256", path));
-      place(byHash, (draft) => writeFileSync(draft, bytes));
+      writeAtomically(byHash, (draft) => writeFileSync(draft, bytes));
     }
   }
   const fields = {
@@ -155,19 +155,19 @@ function signChecksums(directory: string, key: string): void {
     .sort()
     .map((path) => `${digest("sha256", join(directory, path))}  ${path}\n`);
   const list = join(directory, "SHA256SUMS");
-  place(list, (draft) => writeFileSync(draft, lines.join("")));
+  writeAtomically(list, (draft) => writeFileSync(draft, lines.join("")));
   sign(list, `${list}.asc`, [key], "--detach-sign");
 }
 
 function sign(file: string, to: string, keys: readonly string[], how: string): void {
   const signers = keys.flatMap((key) => ["--local-user", `${key}!`]);
-  place(to, (draft) =>
+  writeAtomically(to, (draft) =>
     run(".", "gpg", ...GPG, ...signers, "--armor", "--output", draft, how, file),
   );
 }
 
 /** Writes by rename, so that a web server never serves half a file. */
-function place(path: string, write: (draft: string) => void): void {
+function writeAtomically(path: string, write: (draft: string) => void): void {
   mkdirSync(dirname(path), { recursive: true });
   const draft = join(dirname(path), `.${basename(path)}.new`);
   write(draft);
@@ -180,11 +180,11 @@ const PACKAGE_OF: Readonly<Record<string, string>> = {
   rpmsign: "rpm",
 };
 
-function run(cwd: string, program: string, ...words: readonly string[]): string {
+function run(cwd: string, program: string, ...args: readonly string[]): string {
   if (Bun.which(program) === null)
     throw new Error(`${program} is missing: apt-get install ${PACKAGE_OF[program] ?? program}`);
   const env = { ...process.env, LC_ALL: "C" };
-  const { success, stdout, stderr } = Bun.spawnSync([program, ...words], { cwd, env });
+  const { success, stdout, stderr } = Bun.spawnSync([program, ...args], { cwd, env });
   if (!success) throw new Error(`${program} failed: ${stderr.toString().trim()}`);
   return stdout.toString();
 }

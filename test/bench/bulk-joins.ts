@@ -8,7 +8,7 @@ import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import type { JoinResponse } from "../../agent/api/session/session.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import {
-  ask,
+  apiRequest,
   type Credentials,
   type ServerAddress,
 } from "../support/server/config-server-client.ts";
@@ -93,6 +93,8 @@ async function joinOne(
   const peek = connect({ host, port: Number(port), ca: [...server.trustBundle], ...from });
   await once(peek, "secureConnect").finally(() => peek.destroy());
   const agent = new Agent(from);
-  const { status, body } = await ask<JoinResponse>(server, "POST", "/v1/join", request, { agent });
+  const { status, body } = await apiRequest<JoinResponse>(server, "POST", "/v1/join", request, {
+    agent,
+  });
   return status === 200 ? { cert: body.certificates.join(""), key: keyPem } : body.error.code;
 }

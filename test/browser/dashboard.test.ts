@@ -196,12 +196,12 @@ describe("a shop of six services", () => {
         metadata: { name: "page" },
         spec,
       };
-      await mesh.ask("POST", "/v1/apply?force=1", { documents: [rollout] });
+      await mesh.request("POST", "/v1/apply?force=1", { documents: [rollout] });
       await page.waitForSelector(".rollouts li[data-health=ok]");
-      const told = await textOf(page, ".rollouts li");
+      const traffic = await textOf(page, ".rollouts li");
       for (const part of ["default/page", "running, 10 %", "no agent tells of any"])
-        expect(told).toContain(part);
-      await mesh.ask("POST", "/v1/rollouts/default/page", { action: "abort" });
+        expect(traffic).toContain(part);
+      await mesh.request("POST", "/v1/rollouts/default/page", { action: "abort" });
       await page.waitForSelector(".rollouts li[data-health=failing]");
       const after = await textOf(page, ".rollouts li");
       for (const part of ["returned, 0 %", "aborted by"]) expect(after).toContain(part);
@@ -219,7 +219,7 @@ describe("a shop of six services", () => {
       await mesh.steady({ web: [sample("cart", "orders", failing)] });
       await page.waitForSelector(".sentence:text-is('cart → orders is failing')");
       expect(await spoken()).toBe("cart → orders is failing");
-      await mesh.tell("web", [sample("page", "cart", failing)]);
+      await mesh.report("web", [sample("page", "cart", failing)]);
       await page.waitForSelector(".sentence:text('and 1 more are failing')");
       expect(await spoken()).toBe("cart → orders is failing");
     },
@@ -229,10 +229,10 @@ describe("a shop of six services", () => {
   test(
     "the browser asks nobody but the server, complains of nothing, and runs no script that is put in",
     async () => {
-      const { page, asked, complaints } = browser;
+      const { page, requested: requestedUrls, errors: complaints } = browser;
       const { host } = new URL(mesh.registry.url);
-      expect(asked.filter((url) => new URL(url).host !== host)).toEqual([]);
-      expect(asked).toContain(`wss://${host}/dashboard/live`);
+      expect(requestedUrls.filter((url) => new URL(url).host !== host)).toEqual([]);
+      expect(requestedUrls).toContain(`wss://${host}/dashboard/live`);
       // Asked before the login, and answered by the wrong token.
       expect(complaints.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
       await page.addScriptTag({ content: "document.title = 'taken'" }).catch(() => undefined);
@@ -303,18 +303,18 @@ test(
   async () => {
     const mesh = await ReportingMesh.start();
     const names = Array.from({ length: 100 }, (_, i) => `service-${i}`);
-    const told: Record<string, ReturnType<typeof sample>[]> = {};
+    const traffic: Record<string, ReturnType<typeof sample>[]> = {};
     for (let host = 0; host < 10; host++) {
       const own = names.slice(host * 10, host * 10 + 10);
       await mesh.declare(`vm${host}`, ...own);
       await mesh.join(`vm${host}`, `10.0.1.${host + 1}`, ...own);
-      told[`vm${host}`] = own.flatMap((name, i) => {
+      traffic[`vm${host}`] = own.flatMap((name, i) => {
         const at = host * 10 + i;
         const called = [at + 13, at + 29, at * 2 + 1].filter((to) => to < 100);
         return [...new Set(called)].map((to) => sample(name, names[to] ?? ""));
       });
     }
-    await mesh.steady(told);
+    await mesh.steady(traffic);
     const browser = await openBrowser(mesh.registry);
     const { page } = browser;
     await logIn(browser, mesh);
@@ -342,7 +342,7 @@ test(
     const chosen = await page.locator(".cards g.selected .card").boundingBox();
     expect(chosen?.width ?? 0).toBeGreaterThan(60);
     expect(await page.locator(".label.near").count()).toBeGreaterThan(1);
-    expect(browser.complaints.filter((text) => !text.includes("401"))).toEqual([]);
+    expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
     await browser.close();
     await mesh.close();
   },

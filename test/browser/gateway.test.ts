@@ -4,7 +4,7 @@ import { createHash, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { Page } from "playwright-core";
 import { freePort } from "../support/base/free-port.ts";
-import { appAt, RealEdge } from "../support/gateway/real-gateway.ts";
+import { appAt, RealGateway } from "../support/gateway/real-gateway.ts";
 import { type Browser, launchBrowser } from "../support/telemetry/browser.ts";
 
 const COOKIE = "__Host-visitor=7";
@@ -46,7 +46,7 @@ const serveApp = (name: string, tls?: { readonly cert: string; readonly key: str
     },
   });
 
-let edge: RealEdge;
+let edge: RealGateway;
 let browser: Browser;
 let page: Page;
 let port: number;
@@ -107,8 +107,8 @@ spec:
 `;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  await edge.keep("shop", "*.example.com");
+  edge = await RealGateway.start();
+  await edge.addCredential("shop", "*.example.com");
   const read = (file: string): string => readFileSync(`${edge.directory}/shop/${file}`, "utf8");
   const cert = read("tls.crt");
   const own = serveApp("own", { cert, key: read("tls.key") });
@@ -140,8 +140,8 @@ const fetched = (host: string, method: string, cart?: string): Promise<unknown> 
     async ([url = "", method = "", cart = ""]) => {
       const headers = cart === "" ? {} : { "x-cart": cart };
       const body = method === "GET" ? null : "x".repeat(300_000);
-      const answer = await fetch(url, { method, headers, body }).catch(String);
-      return typeof answer === "string" ? answer : answer.json();
+      const response = await fetch(url, { method, headers, body }).catch(String);
+      return typeof response === "string" ? response : response.json();
     },
     [`https://${host}:${port}/x`, method, cart ?? ""],
   );
@@ -153,37 +153,37 @@ describe("a browser at the edge", () => {
       return performance.getEntriesByType("navigation")[0]?.nextHopProtocol;
     });
     expect(protocol).toBe("h2");
-    const answer = { name: "web", method: "POST", bytes: 300_000, cookie: COOKIE };
-    expect(await fetched("shop.example.com", "POST")).toEqual(answer);
+    const response = { name: "web", method: "POST", bytes: 300_000, cookie: COOKIE };
+    expect(await fetched("shop.example.com", "POST")).toEqual(response);
   });
 
   test("another host is asked as its corsPolicy allows", async () => {
-    const answer = { name: "web", method: "PUT", bytes: 300_000, cookie: null };
-    expect(await fetched("api.example.com", "PUT", "3")).toEqual(answer);
+    const response = { name: "web", method: "PUT", bytes: 300_000, cookie: null };
+    expect(await fetched("api.example.com", "PUT", "3")).toEqual(response);
     expect(await fetched("api.example.com", "DELETE", "3")).toBe("TypeError: Failed to fetch");
     expect(await fetched("other.example.com", "GET")).toBe("TypeError: Failed to fetch");
   });
 
   test("a WebSocket shares the page's connection, and carries text and bytes", async () => {
-    const said = await page.evaluate(
+    const echoed = await page.evaluate(
       (url) =>
         new Promise<unknown>((resolve) => {
           const socket = new WebSocket(url);
           socket.binaryType = "arraybuffer";
-          const heard: unknown[] = [];
+          const received: unknown[] = [];
           socket.onopen = () => {
             socket.send("grün");
             socket.send(new Uint8Array(100_000));
           };
           socket.onerror = () => resolve("failed");
           socket.onmessage = ({ data }) => {
-            heard.push(typeof data === "string" ? data : data.byteLength);
-            if (heard.length === 2) resolve(heard);
+            received.push(typeof data === "string" ? data : data.byteLength);
+            if (received.length === 2) resolve(received);
           };
         }),
       `wss://shop.example.com:${port}/chat`,
     );
-    expect(said).toEqual(["grün", 100_000]);
+    expect(echoed).toEqual(["grün", 100_000]);
     const chats = edge.records.filter(({ path }) => path === "/chat");
     expect(chats.map(({ protocol }) => protocol)).toEqual(["HTTP/2"]); // RFC 8441
   });
@@ -198,7 +198,7 @@ describe("a browser at the edge", () => {
   test("a Gateway that was away for a moment is found again", async () => {
     edge.use("");
     edge.use(gateway);
-    const answer = { name: "web", method: "POST", bytes: 300_000 };
-    expect(await fetched("shop.example.com", "POST")).toMatchObject(answer);
+    const response = { name: "web", method: "POST", bytes: 300_000 };
+    expect(await fetched("shop.example.com", "POST")).toMatchObject(response);
   });
 });

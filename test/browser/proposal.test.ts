@@ -42,9 +42,9 @@ test("the page shows the proposal of the CLI, with its evidence, to operators on
   const mesh = await ReportingMesh.start();
   for (const seen of [DB, WEB]) {
     await mesh.join(seen.host, seen.addresses[0] ?? "");
-    expect((await mesh.askAs(seen.host, "PUT", "/v1/observation", seen)).status).toBe(200);
+    expect((await mesh.requestAs(seen.host, "PUT", "/v1/observation", seen)).status).toBe(200);
   }
-  expect((await mesh.askAs("db1", "GET", "/dashboard/proposal")).status).toBe(401);
+  expect((await mesh.requestAs("db1", "GET", "/dashboard/proposal")).status).toBe(401);
   const { page, close } = await openBrowser(mesh.registry, {
     viewport: { width: 1440, height: 560 },
   });
@@ -60,13 +60,13 @@ test("the page shows the proposal of the CLI, with its evidence, to operators on
     ...["10.0.7.40, which was not observed", "by address", "1 call"],
   ]);
   expect(await page.locator(".proposal").innerText()).toContain("memcached at TCP 11211");
-  const { yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  const { yaml } = (await mesh.request<ProposalView>("GET", "/v1/adoption/proposal")).body;
   expect(await page.locator(".proposal pre").textContent()).toBe(yaml);
   const directory = process.env["IRONMESH_SCREENSHOTS"];
   if (directory !== undefined) await page.screenshot({ path: `${directory}/proposal.png` });
   // The page follows new observations, and shows a host's words as text.
   const listeners = [listener("nobody", "<b>idle</b>", 7000)];
-  await mesh.askAs("db1", "PUT", "/v1/observation", { ...DB, listeners });
+  await mesh.requestAs("db1", "PUT", "/v1/observation", { ...DB, listeners });
   await page.locator(".proposal td", { hasText: "<b>idle</b> at TCP 7000" }).waitFor();
   await close();
   await mesh.close();

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
 import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
 import { browse, type LoginIssuer, startLoginIssuer } from "../support/security/login-issuer.ts";
-import { ask } from "../support/server/config-server-client.ts";
+import { apiRequest } from "../support/server/config-server-client.ts";
 import { ReportingMesh } from "../support/server/reporting-mesh.ts";
 import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
 
@@ -21,8 +21,8 @@ beforeAll(async () => {
     ann: { email: "ann@example.com", email_verified: true, groups: ["staff"] },
     eve: { groups: ["<b>guests</b>"] },
   });
-  await mesh.ask("PUT", "/v1/oidc", issuer.settings);
-  await mesh.ask("PUT", "/v1/oidc/bindings", { subject: "group:staff", roles: ["admin"] });
+  await mesh.request("PUT", "/v1/oidc", issuer.settings);
+  await mesh.request("PUT", "/v1/oidc/bindings", { subject: "group:staff", roles: ["admin"] });
   browser = await openBrowser(mesh.registry);
   page = browser.page;
   await page.route(/fonts\.googleapis\.com/, (route) => route.abort()); // the provider's own forms ask for them
@@ -51,13 +51,13 @@ async function logIn(login: string): Promise<void> {
   await fillForms(login);
 }
 
-const told = (): Promise<string> => page.innerText("#told:not(:empty)");
+const errorText = (): Promise<string> => page.innerText("#told:not(:empty)");
 
 test(
   "a person without a role is told what the provider sent, as text",
   async () => {
     await logIn("eve");
-    expect(await told()).toContain(
+    expect(await errorText()).toContain(
       "has no role in this mesh. The provider sent sub:eve, group:<b>guests</b>",
     );
     await page.waitForSelector("#provider");
@@ -93,9 +93,9 @@ test(
     const cookie = (await page.context().cookies()).find(({ name }) => name.startsWith("__Host-"));
     expect(cookie).toMatchObject({ httpOnly: true, secure: true, sameSite: "Strict" });
     const operator = cookie?.value ?? "";
-    expect((await ask(mesh.registry, "GET", "/v1/status", undefined, { operator })).status).toBe(
-      401,
-    );
+    expect(
+      (await apiRequest(mesh.registry, "GET", "/v1/status", undefined, { operator })).status,
+    ).toBe(401);
     await mesh.registry.close();
     await mesh.restart();
     await page.reload();
@@ -107,13 +107,13 @@ test(
 test(
   "revoking the person closes the open page, and logging out ends the session",
   async () => {
-    await mesh.ask("DELETE", "/v1/oidc/sessions/oidc:ann@example.com");
-    expect(await told()).toContain("Your session is over");
+    await mesh.request("DELETE", "/v1/oidc/sessions/oidc:ann@example.com");
+    expect(await errorText()).toContain("Your session is over");
     await logIn("ann");
     await page.click("text=Log out");
     await page.waitForSelector("#provider");
     await picture("login");
-    expect((await mesh.ask<object>("GET", "/v1/oidc/sessions")).body).toMatchObject({
+    expect((await mesh.request<object>("GET", "/v1/oidc/sessions")).body).toMatchObject({
       sessions: [],
     });
   },
@@ -124,11 +124,11 @@ test(
   "an answer to a login that another browser began logs this one in as nobody",
   async () => {
     const { url } = await page.evaluate(async () => {
-      const answer = await fetch("/dashboard/oidc/start", { method: "POST" });
-      return (await answer.json()) as { url: string };
+      const response = await fetch("/dashboard/oidc/start", { method: "POST" });
+      return (await response.json()) as { url: string };
     });
     await page.goto(await browse(url, "ann"));
-    expect(await told()).toContain("This tab did not begin that login");
+    expect(await errorText()).toContain("This tab did not begin that login");
   },
   TIMEOUT_MS,
 );
@@ -136,7 +136,7 @@ test(
 test(
   "for the CLI the page shows the answer, which finishes the login there",
   async () => {
-    const started = await ask<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
+    const started = await apiRequest<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
       isPasted: true,
     });
     await page.context().clearCookies();
@@ -144,7 +144,12 @@ test(
     await fillForms("ann");
     const request = { handle: started.body.handle, answer: await page.inputValue("#answer") };
     await picture("paste");
-    const finished = await ask<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
+    const finished = await apiRequest<FinishResponse>(
+      mesh.registry,
+      "POST",
+      "/v1/oidc/finish",
+      request,
+    );
     expect(finished.body).toMatchObject({ is: "done", roles: ["admin"] });
   },
   TIMEOUT_MS,

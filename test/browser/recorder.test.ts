@@ -56,8 +56,8 @@ beforeAll(async () => {
   if (!can) return;
   const built = await runOrThrow(["bash", ".ci/collector", "jaeger"], { timeoutMs: BUILD_MAX_MS });
   mesh = await Mesh.up([], ["--workers", "2", "--access-log", "off"]);
-  const { place, directory } = mesh.hosts;
-  const jaeger = [place.copy(built.trim(), "jaeger"), "--collector.otlp.grpc.host-port=:4317"];
+  const { publicDir: files, directory } = mesh.hosts;
+  const jaeger = [files.copy(built.trim(), "jaeger"), "--collector.otlp.grpc.host-port=:4317"];
   mesh.hosts.spawn("c", jaeger, { uid: UID.outside, log: "jaeger" });
   await mesh.apply(`${TRACING}---${policyWith("")}`);
   const executable = `${directory}/chromium.sh`;
@@ -146,8 +146,8 @@ test.skipIf(!can)("the line of a refused call admits it, and no other caller", a
   decisionId = page.url().split("id=")[1] ?? "";
   await screenshots("refusal");
   await mesh.apply(policyWith(line));
-  const codeOf = async (uid: number, ...words: string[]): Promise<string> => {
-    const curl = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", ...words];
+  const codeOf = async (uid: number, ...args: string[]): Promise<string> => {
+    const curl = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", ...args];
     return (await mesh.hosts.run("a", curl, { uid })).stdout;
   };
   expect({
@@ -157,7 +157,7 @@ test.skipIf(!can)("the line of a refused call admits it, and no other caller", a
     caller: await codeOf(UID.outside, "-d", "", "http://web/status/201"),
   }).toEqual({ same: "201", method: "403", path: "403", caller: "403" });
   await page.getByText("admitted now").waitFor();
-  expect(browser.complaints.filter((text) => !text.includes("401"))).toEqual([]);
+  expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
 });
 
 test.skipIf(!can)("recordings outlive the agents; their calls need the tap role", async () => {

@@ -41,13 +41,13 @@ afterAll(async () => {
 
 const main = () => page.locator("main");
 const open = (title: string) => page.click(`nav a:text-is("${title}")`);
-const follow = (name: string | RegExp) => main().getByRole("link", { name }).first().click();
+const clickLink = (name: string | RegExp) => main().getByRole("link", { name }).first().click();
 const shows = (text: string) => main().getByText(text).filter({ visible: true }).first().waitFor();
 const column = (n: number) =>
   page.locator(`main tbody tr:visible > :nth-child(${n})`).allInnerTexts();
 
 /** Checks that the view shows no secret, is accessible and fits a phone. */
-async function look(name: string): Promise<void> {
+async function checkView(name: string): Promise<void> {
   expect(await page.content()).not.toContain("s3cret");
   if (await page.evaluate("typeof axe === 'undefined'")) await page.evaluate(axe.source);
   const violations = await page.evaluate(
@@ -73,15 +73,15 @@ test("hosts: the troubled one comes first, and its address survives a reload and
     "unknown",
     "0.42 / 4",
   ]);
-  await look("hosts");
-  await follow("vm2");
+  await checkView("hosts");
+  await clickLink("vm2");
   await page.reload();
   await shows("<img src=x onerror=alert(1)>\\u202egnp");
   expect([page.url().split("#")[1], await page.locator("main img").count()]).toEqual([
     "/hosts?name=vm2",
     0,
   ]);
-  await look("host");
+  await checkView("host");
   await page.goBack();
   await main().getByRole("button", { name: "Agent" }).click();
   expect(await column(3)).toEqual(["0.1.0", "1.9.0", "1.10.0"]);
@@ -91,8 +91,8 @@ test("certificates: those that need attention come first", async () => {
   await open("Certificates");
   await shows("renewal overdue");
   expect((await column(5))[0]).not.toBe("valid");
-  await look("certificates");
-  await follow(/^root/);
+  await checkView("certificates");
+  await clickLink(/^root/);
   await page.locator("main [aria-current]", { hasText: "root" }).waitFor();
   expect(await column(2)).toEqual(["root"]);
 });
@@ -100,11 +100,11 @@ test("certificates: those that need attention come first", async () => {
 test("policies: a typing error matches nothing, and a policy shows its text and author", async () => {
   await open("Policies");
   await shows("matches nothing");
-  await look("policies");
-  await follow("default/readers");
+  await checkView("policies");
+  await clickLink("default/readers");
   await shows("kind: AuthorizationPolicy");
   expect(await main().locator(".facts").innerText()).toMatch(/admin[\s\S]*default\/orders/);
-  await look("policy");
+  await checkView("policy");
 });
 
 test("the search finds a policy by its name and a host by its address", async () => {
@@ -135,16 +135,16 @@ test("explain: the address holds the question without credentials, and the answe
   expect(page.url()).toEndWith(
     "#/explain?from=cart&to=orders&method=POST&header=Authorization%3D%28hidden%29",
   );
-  await look("explain");
+  await checkView("explain");
   await page.goto(page.url().split("&header")[0] ?? "");
   await page.reload();
   const command = await page.getByLabel("The same question for a shell").innerText();
   const { out } = await run(command);
-  const shown = await page.locator(".verdict").innerText();
+  const verdict = await page.locator(".verdict").innerText();
   const lines = out.split("\n").filter((line) => /^ {4}spec\.rules\[0\]/.test(line));
   expect([out.split(" ")[0], lines.length]).toEqual(["DENIED", 1]);
   for (const line of ["denied", out.split("\n")[1] ?? "", ...lines])
-    expect(shown).toContain(line.trim());
+    expect(verdict).toContain(line.trim());
   await page.fill("main [name=method]", "GET");
   await shows("The question has changed.");
   await page.keyboard.press("Enter");
@@ -155,12 +155,12 @@ test("changes: the diff shows an update, and the shown command undoes it", async
   await mesh.apply([route("9s", "s3cret-2")]);
   await open("Changes");
   await shows("apply VirtualService default/orders");
-  await look("changes");
-  await follow(/^version/);
+  await checkView("changes");
+  await clickLink(/^version/);
   const command = await page.getByLabel("The command that undoes this change").innerText();
   expect(await page.locator("main ins").last().textContent()).toMatch(/timeout: 9s$/);
   await shows("It restores hidden values");
-  await look("change");
+  await checkView("change");
   expect((await run(command)).exitCode).toBe(0);
   expect((await run("meshctl get vs orders -o yaml")).out).toMatch(
     /timeout: 1s[\s\S]*s3cret-1|s3cret-1[\s\S]*timeout: 1s/,
@@ -179,5 +179,5 @@ test("with 1,000 hosts the page draws 50, and its filter searches all", async ()
   expect(await column(1)).toHaveLength(50);
   await page.getByLabel("Filter hosts").fill("web-987");
   expect(await column(1)).toEqual([expect.stringContaining("web-987")]);
-  expect(browser.complaints.filter((text) => !text.includes("401"))).toEqual([]);
+  expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
 });

@@ -9,15 +9,15 @@ test("an edge on which every call is refused is no success, and says why when as
   await mesh.declare("vm2", "orders");
   await mesh.join("vm1", "10.0.0.1", "cart");
   await mesh.join("vm2", "10.0.0.2", "orders");
-  const nobody = {
+  const denyAll = {
     apiVersion: "security.istio.io/v1",
     kind: "AuthorizationPolicy",
     metadata: { name: "nobody", namespace: "default" },
     spec: { action: "ALLOW", rules: [] },
   };
-  await mesh.apply([nobody]);
-  const answered = { answers: [{ status: 403, flags: "-", count: 600 }] };
-  await mesh.steady({ vm1: [sample("cart", "orders", answered)] });
+  await mesh.apply([denyAll]);
+  const denials = { answers: [{ status: 403, flags: "-", count: 600 }] };
+  await mesh.steady({ vm1: [sample("cart", "orders", denials)] });
   const { page, close } = await openBrowser(mesh.registry);
   await page.goto(`${mesh.registry.url}/`);
   await page.fill("#token", mesh.operatorToken);

@@ -65,7 +65,7 @@ async function faultsOf(name: string): Promise<string[]> {
   ] as const) {
     await page.setViewportSize(SCREENS[screen]);
     await page.emulateMedia({ colorScheme });
-    const look = `${name}-${screen}-${colorScheme}`;
+    const variant = `${name}-${screen}-${colorScheme}`;
     const found = await page.evaluate<string[]>(`(async () => {
       await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
       const { violations = [] } = ${isAudited} && (await axe.run({ preload: false, resultTypes: ["violations"] }));
@@ -77,8 +77,8 @@ async function faultsOf(name: string): Promise<string[]> {
         ...[...document.querySelectorAll(".error:not(:empty)")].map((one) => one.textContent),
       ];
     })()`);
-    faults.push(...found.map((fault) => `${look}: ${fault}`));
-    if (directory !== undefined) await page.screenshot({ path: `${directory}/${look}.png` });
+    faults.push(...found.map((fault) => `${variant}: ${fault}`));
+    if (directory !== undefined) await page.screenshot({ path: `${directory}/${variant}.png` });
   }
   return faults;
 }
@@ -94,7 +94,7 @@ async function visitEveryView(size: number): Promise<void> {
     faults.push(...(await faultsOf(`${size}-${title.toLowerCase().replaceAll(" ", "-")}`)));
   }
   expect(faults).toEqual([]);
-  expect(browser.complaints.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
+  expect(browser.errors.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
 }
 
 describe("5 services", () => {
@@ -244,8 +244,8 @@ describe("5 services", () => {
   test(
     "a server that does not answer is named in each view that lacks its data",
     async () => {
-      const board = spyOn(SqliteStore.prototype, "exchange");
-      board.mockImplementation(async (_?: string, topic?: string) =>
+      const exchangeSpy = spyOn(SqliteStore.prototype, "exchange");
+      exchangeSpy.mockImplementation(async (_?: string, topic?: string) =>
         topic === "servers" ? [`["${DEAD}"]`] : [],
       );
       try {
@@ -257,7 +257,7 @@ describe("5 services", () => {
           if (path === "") expect(await faultsOf("5-missing-server")).toEqual([]);
         }
       } finally {
-        board.mockRestore();
+        exchangeSpy.mockRestore();
       }
     },
     TIMEOUT_MS,
@@ -269,7 +269,7 @@ describe("5 services", () => {
       await page.goto(urlOf("#/traffic"));
       await page.click("[aria-label='Pause updates']");
       await showcase.mesh.declare("shop-1", "late");
-      const { version } = (await showcase.mesh.ask<ListResponse>("GET", "/v1/resources")).body;
+      const { version } = (await showcase.mesh.request<ListResponse>("GET", "/v1/resources")).body;
       await page.waitForSelector(`.version:text-is(', version ${version}')`);
       const late = page.locator("tbody a:text-is('late')");
       expect(await late.count()).toBe(0);

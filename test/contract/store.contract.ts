@@ -9,13 +9,13 @@ import {
   type AccessChange,
   type AuditSearch,
   type Commit,
-  KEPT_CHANGES_MAX,
   memberSince,
   type OperatorRecord,
   REPEAT_MAX_MS,
   type Store,
   type TokenRecord,
   type TokenUse,
+  UNDO_CHANGES_MAX,
 } from "../../registry/store/store.ts";
 
 const document = (name: string, spec: unknown = {}): ResourceDocument => ({
@@ -53,10 +53,10 @@ let store: Store;
 
 /** `full` has the kept resources of versions 1 to KEPT_CHANGES_MAX, and is at the last of them. */
 export async function expectBoundOfKeptEdits(full: Store): Promise<void> {
-  await full.commit(change(KEPT_CHANGES_MAX));
+  await full.commit(change(UNDO_CHANGES_MAX));
   expect(await full.sealedEdits(1)).toBeDefined();
-  await full.commit(change(KEPT_CHANGES_MAX + 1, { sealedEdits: "new" }));
-  const kept = await Promise.all([1, 2, KEPT_CHANGES_MAX + 2].map((one) => full.sealedEdits(one)));
+  await full.commit(change(UNDO_CHANGES_MAX + 1, { sealedEdits: "new" }));
+  const kept = await Promise.all([1, 2, UNDO_CHANGES_MAX + 2].map((one) => full.sealedEdits(one)));
   expect([kept[0], typeof kept[1], kept[2]]).toEqual([undefined, "string", "new"]);
   await full.close();
 }
@@ -207,7 +207,7 @@ function commitContract(): void {
     ]);
     const { records } = await store.auditAfter(0, 9);
     expect(records.map(({ version }) => version)).toEqual([1, 2, 2, 3]);
-    expect(await store.auditAfter(3, 9)).toEqual({ records: [], kept: [], isLast: true });
+    expect(await store.auditAfter(3, 9)).toEqual({ records: [], ranges: [], isLast: true });
   });
 
   test("no read of the audit returns the kept resources, and none the changed fields unless asked", async () => {
@@ -247,7 +247,7 @@ function commitContract(): void {
     for (let isLast = false; !isLast; ) {
       const span = await store.auditAfter(versions.at(-1) ?? 0, 1);
       lines.push(...span.records.map(({ what }) => what));
-      for (const [from, to] of span.kept) for (let at = from; at <= to; at++) versions.push(at);
+      for (const [from, to] of span.ranges) for (let at = from; at <= to; at++) versions.push(at);
       isLast = span.isLast;
     }
     expect([lines, versions]).toEqual([["apply c"], [1, 2, 3, 4]]);

@@ -14,9 +14,9 @@ describe.each(readdirSync(HERE).filter((name) => name.endsWith(".md") && name !=
       const host = new DecisionHost(await resourcesOf(cases[0]?.policies ?? ""));
       const wrong: string[] = [];
       for (const one of cases) {
-        const answer = await host.answerTo(one, tables);
-        if (answer !== one.answer)
-          wrong.push(`${file}:${one.line} ${one.name}: ${answer} instead of ${one.answer}`);
+        const outcome = await host.outcomeOf(one, tables);
+        if (outcome !== one.expected)
+          wrong.push(`${file}:${one.line} ${one.name}: ${outcome} instead of ${one.expected}`);
       }
       expect(wrong).toEqual([]);
     });

@@ -2,27 +2,28 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { conditionWord, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
+import { conditionCapability, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
 import {
-  DRY_RUN_WORD,
+  DRY_RUN_CAPABILITY,
   ENFORCED_BY_ALL,
   ENFORCED_SINCE,
-  TEMPLATE_WORD,
+  TEMPLATE_CAPABILITY,
 } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
 import { type DecisionCase, DecisionTables } from "../support/policy/decision-table.ts";
 
-const ASKED = /^(AuthorizationPolicy|MeshConfig\.pathNormalization|Workload\.numTrustedProxies)\b/;
+const COVERED =
+  /^(AuthorizationPolicy|MeshConfig\.pathNormalization|Workload\.numTrustedProxies)\b/;
 /** They need an authority that answers: agent/proxy/filters/ext-authz/client.test.ts. */
-const OUTSIDE = ["AuthorizationPolicy.action=CUSTOM", "AuthorizationPolicy.provider.name"];
+const EXT_AUTHZ = ["AuthorizationPolicy.action=CUSTOM", "AuthorizationPolicy.provider.name"];
 /** They need a host that serves Gateways: agent/proxy/gateway/tests/policies.test.ts. */
 const AT_GATEWAYS = ["Gateway", "GatewayClass"].map(
   (kind) => `AuthorizationPolicy.targetRefs.kind=${kind}`,
 );
 /** Says again what `kind` says. */
 const REDUNDANT = ["AuthorizationPolicy.targetRefs.group"];
-const WORDS = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
-  (word) => ASKED.test(word) && ![...OUTSIDE, ...AT_GATEWAYS, ...REDUNDANT].includes(word),
+const FIELDS = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
+  (word) => COVERED.test(word) && ![...EXT_AUTHZ, ...AT_GATEWAYS, ...REDUNDANT].includes(word),
 );
 
 interface Section {
@@ -66,7 +67,7 @@ function changed(value: unknown, path: readonly string[], change: Change): unkno
 /** The other words that may stand there; each is tried. */
 const othersThan = (word: string): string[] => {
   const [field] = word.split("=");
-  return WORDS.flatMap((one) =>
+  return FIELDS.flatMap((one) =>
     one.startsWith(`${field}=`) && one !== word ? one.slice(one.indexOf("=") + 1) : [],
   );
 };
@@ -74,21 +75,24 @@ const othersThan = (word: string): string[] => {
 function changesOf(word: string): { readonly path: readonly string[]; readonly ways: Change[] } {
   const [field = "", value] = word.split("=");
   const path = field.split(".").slice(1);
-  if (path.at(-1) === TEMPLATE_WORD) {
+  if (path.at(-1) === TEMPLATE_CAPABILITY) {
     const literal: Change = (patterns) =>
-      (patterns as string[]).filter((one) => !one.includes(TEMPLATE_WORD));
+      (patterns as string[]).filter((one) => !one.includes(TEMPLATE_CAPABILITY));
     return { path: path.slice(0, -1), ways: [literal] };
   }
   if (value === undefined) return { path, ways: [() => undefined] };
   if (path.at(-1) === "key")
-    return { path, ways: [(key) => (conditionWord(String(key)) === value ? undefined : key)] };
+    return {
+      path,
+      ways: [(key) => (conditionCapability(String(key)) === value ? undefined : key)],
+    };
   return { path, ways: othersThan(word).map((other) => (old) => (old === value ? other : old)) };
 }
 
 function without(word: string, resources: readonly ResourceDocument[]): ResourceDocument[][] {
   const kind = word.split(".")[0];
   const { path, ways } = changesOf(word);
-  const isDryRun = path[0] === DRY_RUN_WORD;
+  const isDryRun = path[0] === DRY_RUN_CAPABILITY;
   return ways.map((way) =>
     resources.map((one) => {
       if (one.kind !== kind) return one;
@@ -100,19 +104,20 @@ function without(word: string, resources: readonly ResourceDocument[]): Resource
   );
 }
 
-async function changesAnAnswer(word: string): Promise<boolean> {
+async function changesAnOutcome(word: string): Promise<boolean> {
   for (const { tables, cases, resources } of sections)
     for (const other of without(word, resources)) {
       if (Bun.deepEquals(other, resources)) continue;
       const host = new DecisionHost(other);
-      for (const one of cases) if ((await host.answerTo(one, tables)) !== one.answer) return true;
+      for (const one of cases)
+        if ((await host.outcomeOf(one, tables)) !== one.expected) return true;
     }
   return false;
 }
 
 test("each field and word changes an answer", async () => {
   const idle: string[] = [];
-  for (const word of WORDS) if (!(await changesAnAnswer(word))) idle.push(word);
-  expect(WORDS.length).toBeGreaterThan(50);
+  for (const word of FIELDS) if (!(await changesAnOutcome(word))) idle.push(word);
+  expect(FIELDS.length).toBeGreaterThan(50);
   expect(idle).toEqual([]);
 });

@@ -61,7 +61,7 @@ const command = addDemoOptions(new Command("npm start -- --check"))
   );
 const args = command.parse().opts<CheckArgs>();
 const { registry, runtime, slack } = args;
-const effort = { powerLosses: args.powerLosses, consulAwaySeconds: args.consulAway };
+const effort = { powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
 const parts =
   args.part ?? (registry === "consul" ? STEP_NUMBERS.filter((n) => n !== 12) : STEP_NUMBERS);
 process.exit(

@@ -5,13 +5,13 @@ import { ECHO_PORT, HOSTS, HTTP_PORT, hostOf, UID } from "../../cli/demo/parts/l
 import { productpageMayOnlyGet, refusalIsExplained } from "./checks/authorization.ts";
 import { applyEverywhere } from "./checks/canary.ts";
 import {
+  assertThat,
   type CheckContext,
-  holds,
+  formatOutcomes,
   isOnly,
   measure,
   requests,
   type Step,
-  shown,
 } from "./checks/step.ts";
 import { parseMetrics } from "./metrics.ts";
 
@@ -29,14 +29,17 @@ export const rootlessMtls: Step = {
     });
     const { outcomes, groups, last } = await measure(context, east, UID.visitor, job);
     const isComplete = isOnly(outcomes, "200", TIMES) && Object.keys(groups).length === 0;
-    holds(isComplete, () => `${TIMES} pages gave ${shown(outcomes)}: ${last.body}`);
+    assertThat(isComplete, () => `${TIMES} pages gave ${formatOutcomes(outcomes)}: ${last.body}`);
     const echo = { is: "talk", host: "echo", port: ECHO_PORT, text: "hello\n" } as const;
     const echoed = await measure(context, east, UID.visitor, {
       ...echo,
       isHalfClosed: true,
       timeoutMs: 5_000,
     });
-    holds(echoed.last.body === echo.text, () => `the TCP echo gave ${shown(echoed.outcomes)}`);
+    assertThat(
+      echoed.last.body === echo.text,
+      () => `the TCP echo gave ${formatOutcomes(echoed.outcomes)}`,
+    );
     const received = await requestsByMtls();
     await dashboardShowsTraffic(context);
     await until("five gossip members at every agent", 15_000, async () => {
@@ -57,23 +60,26 @@ async function requestsByMtls(): Promise<number> {
       name === "istio_requests_total" && labels["destination_workload"] === "details",
   );
   for (const { labels } of samples)
-    holds(
+    assertThat(
       labels["connection_security_policy"] === "mutual_tls" &&
         labels["source_principal"]?.endsWith("/sa/productpage") === true,
       () => `details received a request with ${JSON.stringify(labels)}`,
     );
   const total = samples.reduce((sum, { value }) => sum + value, 0);
-  holds(total >= TIMES, () => `the agent of details counted only ${total} requests`);
+  assertThat(total >= TIMES, () => `the agent of details counted only ${total} requests`);
   return total;
 }
 
-async function dashboardShowsTraffic({ demo: { operator }, say }: CheckContext): Promise<void> {
+async function dashboardShowsTraffic({
+  demo: { operator },
+  log: say,
+}: CheckContext): Promise<void> {
   say("waiting for the agents' traffic reports");
   const { url } = JSON.parse(await operator.runOrThrow("dashboard", "-o", "json")) as {
     url: string;
   };
   const page = await fetch(url, { tls: { rejectUnauthorized: false } });
-  holds(page.ok, () => `the dashboard at ${url} returned ${page.status}`);
+  assertThat(page.ok, () => `the dashboard at ${url} returned ${page.status}`);
   // `meshctl edges` prints the edges of the dashboard's graph.
   let edges = "";
   const hasEdge = async (): Promise<boolean> => {
@@ -92,12 +98,15 @@ export const rootlessAuthorization: Step = {
     await productpageMayOnlyGet(context);
     let decision = "";
     for (const [client, from] of [
-      ["stranger", hostOf("productpage")],
+      ["otherUser", hostOf("productpage")],
       ["visitor", hostOf("visitor")],
     ] as const) {
       const job = requests({ host: "reviews", port: HTTP_PORT }, "/reviews/0", { times: TIMES });
       const { outcomes, last } = await measure(context, from, UID[client], job);
-      holds(isOnly(outcomes, "403", TIMES), () => `the ${client} got ${shown(outcomes)}`);
+      assertThat(
+        isOnly(outcomes, "403", TIMES),
+        () => `the ${client} got ${formatOutcomes(outcomes)}`,
+      );
       decision = last.headers["x-ironmesh-decision"] ?? "";
     }
     const why = await refusalIsExplained(context, decision);

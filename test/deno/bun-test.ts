@@ -51,7 +51,7 @@ test.each =
   (name: string, run: (row: string) => void | Promise<void>, timeoutMs?: number): void => {
     const parts = name.split("%s");
     if (rows.length === 0 || rows.some((row) => typeof row !== "string"))
-      throw new Error(`test.each of ${shown(rows)}: only texts, and at least one`);
+      throw new Error(`test.each of ${format(rows)}: only texts, and at least one`);
     if (parts.length > 2 || parts.some((part) => /[%$]/.test(part)))
       throw new Error(`test.each names a test ${name}: only one %s is filled in`);
     for (const row of rows) test(parts.join(row), () => run(row), timeoutMs);
@@ -66,21 +66,21 @@ const TEST_TIMEOUT_MS = 60_000;
 /** Runs one suite in order and tells each case; returns how many passed and failed. `only`: the names to run, default all. */
 export async function runSuite(
   suite: Scope,
-  tell: (line: string) => void,
+  report: (line: string) => void,
   isWanted: (name: string) => boolean,
 ): Promise<{ passed: number; failed: number }> {
   const count = { passed: 0, failed: 0 };
   for (const hook of suite.beforeAll) await hook();
   for (const one of suite.cases) {
     if ("cases" in one) {
-      const inner = await runSuite(one, tell, isWanted);
+      const inner = await runSuite(one, report, isWanted);
       count.passed += inner.passed;
       count.failed += inner.failed;
     } else if (isWanted(one.name)) {
       const failure = await failureOf(one);
       if (failure === undefined) count.passed++;
       else count.failed++;
-      tell(failure === undefined ? `(pass) ${one.name}` : `(fail) ${one.name}\n${failure}`);
+      report(failure === undefined ? `(pass) ${one.name}` : `(fail) ${one.name}\n${failure}`);
     }
   }
   for (const hook of suite.afterAll) await hook();
@@ -109,12 +109,12 @@ async function failureOf({ run, scope: own, timeoutMs }: Case): Promise<string |
   }
 }
 
-const shown = (value: unknown): string =>
+const format = (value: unknown): string =>
   typeof value === "bigint" ? `${value}n` : (JSON.stringify(value) ?? String(value));
 
 /** One comparison: what it claims, in words, and whether that holds. */
-type Claims = { readonly [matcher: string]: (got: unknown, wanted: never) => boolean };
-const CLAIMS = {
+type Matchers = { readonly [matcher: string]: (got: unknown, wanted: never) => boolean };
+const MATCHERS = {
   toBe: (got: unknown, wanted: unknown) => Object.is(got, wanted),
   toEqual: (got: unknown, wanted: unknown) => deepEqual(got, wanted),
   toMatchObject: (got: unknown, wanted: unknown) => isSubset(got, wanted),
@@ -133,9 +133,9 @@ const CLAIMS = {
   toBeLessThanOrEqual: (got: unknown, wanted: number) => Number(got) <= wanted,
   toMatch: (got: unknown, wanted: RegExp) => wanted.test(String(got)),
   toThrow: (got: unknown, wanted: Thrown) => throwsWith(got as () => unknown, wanted),
-} satisfies Claims;
+} satisfies Matchers;
 
-type Thrown = string | undefined | (new (...words: never[]) => Error);
+type Thrown = string | undefined | (new (...args: never[]) => Error);
 
 function throwsWith(run: () => unknown, wanted: Thrown): boolean {
   try {
@@ -147,17 +147,17 @@ function throwsWith(run: () => unknown, wanted: Thrown): boolean {
   return false;
 }
 
-type Expectations = { readonly [matcher in keyof typeof CLAIMS]: (wanted?: unknown) => void };
+type Expectations = { readonly [matcher in keyof typeof MATCHERS]: (wanted?: unknown) => void };
 
 export function expect(got: unknown): Expectations & { readonly not: Expectations } {
   const matchers = (isWanted: boolean): Expectations =>
     Object.fromEntries(
-      Object.entries(CLAIMS).map(([name, holds]) => [
+      Object.entries(MATCHERS).map(([name, holds]) => [
         name,
         (wanted?: unknown) => {
           if (holds(got, wanted as never) === isWanted) return;
           const not = isWanted ? "" : "not.";
-          throw new Error(`expect(${shown(got)}).${not}${name}(${shown(wanted)}) does not hold`);
+          throw new Error(`expect(${format(got)}).${not}${name}(${format(wanted)}) does not hold`);
         },
       ]),
     ) as Expectations;

@@ -1,36 +1,36 @@
 // A stranger whose certificate names a host of the mesh, and who resumes the session of the connection on which it was refused.
 import { connect } from "node:tls";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { testAuthority, testLeaf } from "../support/security/test-pki.ts";
+import { testCa, testLeaf } from "../support/security/test-pki.ts";
 
 /** What the server answers to it: the first time, and when it comes back. */
-export async function askAsImpostor(server: URL): Promise<readonly [string, string]> {
-  const leaf = await testLeaf(await testAuthority("stranger"), [hostIdentity("mesh.local", "vm1")]);
+export async function requestAsImpostor(server: URL): Promise<readonly [string, string]> {
+  const leaf = await testLeaf(await testCa("stranger"), [hostIdentity("mesh.local", "vm1")]);
   const proof = { cert: leaf.certificates.join("\n"), key: leaf.keyPem };
-  const first = await ask(server, proof);
-  if (first.session === undefined) return [first.answer, ""]; // no ticket, nothing to come back with
-  const second = await ask(server, { session: first.session });
-  return [first.answer, second.answer];
+  const first = await request(server, proof);
+  if (first.session === undefined) return [first.response, ""]; // no ticket, nothing to come back with
+  const second = await request(server, { session: first.session });
+  return [first.response, second.response];
 }
 
-function ask(
+function request(
   { hostname, port }: URL,
   how: object,
-): Promise<{ answer: string; session: Buffer | undefined }> {
+): Promise<{ response: string; session: Buffer | undefined }> {
   return new Promise((resolve) => {
-    let answer = "";
+    let response = "";
     let session: Buffer | undefined;
-    const place = { host: hostname, port: Number(port), rejectUnauthorized: false };
-    const socket = connect({ ...place, ...how }, () =>
+    const target = { host: hostname, port: Number(port), rejectUnauthorized: false };
+    const socket = connect({ ...target, ...how }, () =>
       socket.write("GET /v1/self HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"),
     );
     socket.on("session", (given: Buffer) => {
       session = given;
     });
     socket.on("data", (text: Buffer) => {
-      answer += String(text);
+      response += String(text);
     });
     socket.on("error", () => {});
-    socket.on("close", () => resolve({ answer, session }));
+    socket.on("close", () => resolve({ response, session }));
   });
 }

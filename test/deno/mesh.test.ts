@@ -21,14 +21,14 @@ function underDeno(runtime: string): void {
 
   /** Runs a file of test/e2e; `pattern`: of the names of its tests. Returns how many passed: all that it names, none was skipped. */
   function suite(name: string, pattern = "."): number {
-    const words = ["test", "--timeout", "180000", `test/e2e/${name}.test.ts`, "-t", pattern];
-    const { status, stdout, stderr } = spawnSync(process.execPath, words, {
+    const args = ["test", "--timeout", "180000", `test/e2e/${name}.test.ts`, "-t", pattern];
+    const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",
       env: { ...process.env, IRONMESH_EXECUTABLE: launcher.path, IRONMESH_PATIENCE: "6" },
     });
-    const said = stdout + stderr;
-    if (status !== 0 || /^ *\d+ skip$/m.test(said)) throw new Error(said);
-    return Number(/^ *(\d+) pass$/m.exec(said)?.[1]);
+    const output = stdout + stderr;
+    if (status !== 0 || /^ *\d+ skip$/m.test(output)) throw new Error(output);
+    return Number(/^ *(\d+) pass$/m.exec(output)?.[1]);
   }
 
   test("requests of every shape pass between two hosts, by redirect, name and mTLS", () => {
@@ -58,8 +58,8 @@ function underDeno(runtime: string): void {
   test("the demo's check holds in its first five steps", () => {
     expect([existsSync(EXECUTABLE), existsSync(BUNDLE)]).toEqual([true, true]);
     // What is claimed of Deno is that the steps hold, not how fast it takes a change.
-    const words = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
-    const { status, stdout, stderr } = spawnSync(process.execPath, words, {
+    const args = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
+    const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",
       timeout: 300_000,
       env: { ...process.env, IRONMESH_DENO: runtime },

@@ -6,7 +6,7 @@ import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { deno, denoEnvironment } from "./deno.ts";
-import { askAsImpostor } from "./impostor.ts";
+import { requestAsImpostor } from "./impostor.ts";
 
 if (deno !== undefined) underDeno(deno);
 
@@ -22,7 +22,7 @@ function underDeno(deno: string): void {
 
   /** Runs them under Deno and under the runtime of this test: as many pass there as here, but for those named in `skipped`. */
   function suites(files: readonly string[], skipped: readonly string[] = []): string {
-    const words = [
+    const args = [
       ...RUN,
       "--import-map",
       "test/deno/import-map.json",
@@ -31,13 +31,13 @@ function underDeno(deno: string): void {
     ];
     const skips = skipped.flatMap((name) => ["--skip", name]);
     const env = { ...denoEnvironment(directory), IRONMESH_POISON: "1" };
-    const ran = spawnSync(deno, [...words, ...skips], { encoding: "utf8", env });
-    const said = ran.stdout + ran.stderr;
-    if (ran.status !== 0) throw new Error(said);
-    expect(/^(\d+) passed, 0 failed$/m.exec(said)?.[1]).toBe(
+    const ran = spawnSync(deno, [...args, ...skips], { encoding: "utf8", env });
+    const output = ran.stdout + ran.stderr;
+    if (ran.status !== 0) throw new Error(output);
+    expect(/^(\d+) passed, 0 failed$/m.exec(output)?.[1]).toBe(
       String(passHere(files) - skipped.length),
     );
-    return said;
+    return output;
   }
 
   function passHere(files: readonly string[]): number {
@@ -67,11 +67,11 @@ function underDeno(deno: string): void {
     // Deno closes a listener's descriptor a turn late: not one that is closed before it listens, as that test does.
     const closedAtOnce =
       "the admin socket is for its owner and group alone, answers on kept connections, and replaces what a killed agent left";
-    const said = suites(
+    const output = suites(
       files.map((name) => `agent/os/${name}.test.ts`),
       [closedAtOnce],
     );
-    expect(said.match(/10 MB come back unchanged/g)).toHaveLength(2); // both ways of making a call
+    expect(output.match(/10 MB come back unchanged/g)).toHaveLength(2); // both ways of making a call
   });
 
   test("an idle thread wakes up for messages and for finished work of the runtime", () => {
@@ -122,26 +122,26 @@ function underDeno(deno: string): void {
   test("a config server takes what an operator applies, and shows it, also after a restart", async () => {
     const state = join(directory, "server");
     const env = { ...denoEnvironment(directory), IRONMESH_CONFIG: join(directory, "contexts") };
-    const meshctl = (...words: readonly string[]): string => {
-      const ran = spawnSync(deno, [...RUN, "cli/main.ts", ...words], { encoding: "utf8", env });
+    const meshctl = (...args: readonly string[]): string => {
+      const ran = spawnSync(deno, [...RUN, "cli/main.ts", ...args], { encoding: "utf8", env });
       if (ran.status !== 0)
-        throw new Error(`meshctl ${words.join(" ")}: ${ran.stdout}${ran.stderr}`);
+        throw new Error(`meshctl ${args.join(" ")}: ${ran.stdout}${ran.stderr}`);
       return ran.stdout;
     };
     const serve = async () => {
-      const words = ["server", "--state-dir", state, "--listen", "127.0.0.1:0", "--advertise"];
-      const server = spawn(deno, [...RUN, "cli/main.ts", ...words, "127.0.0.1"], { env });
-      let said = "";
+      const args = ["server", "--state-dir", state, "--listen", "127.0.0.1:0", "--advertise"];
+      const server = spawn(deno, [...RUN, "cli/main.ts", ...args, "127.0.0.1"], { env });
+      let output = "";
       const ended = new Promise<number | null>((resolve) => server.once("exit", resolve));
       const url = await new Promise<string>((resolve, reject) => {
-        void ended.then((code) => reject(new Error(`the server ended with ${code}: ${said}`)));
+        void ended.then((code) => reject(new Error(`the server ended with ${code}: ${output}`)));
         server.stderr.on("data", (text) => {
-          said += String(text);
+          output += String(text);
         });
         server.stdout.on("data", (text) => {
-          said += String(text);
-          const port = /"port":(\d+)/.exec(said)?.[1];
-          const found = /^config server +(\S+)$/m.exec(said)?.[1];
+          output += String(text);
+          const port = /"port":(\d+)/.exec(output)?.[1];
+          const found = /^config server +(\S+)$/m.exec(output)?.[1];
           if (found !== undefined)
             resolve(port === undefined ? found : `https://127.0.0.1:${port}`);
         });
@@ -158,7 +158,7 @@ function underDeno(deno: string): void {
       meshctl("token", "create", "--host", "vm1", "--service-account", "default/reviews"),
     ).toMatch(/im1\.\S{100}/);
     // Deno calls a resumed session authorized, whatever its certificate was worth.
-    const [refusal, afterResuming] = await askAsImpostor(new URL(first.url));
+    const [refusal, afterResuming] = await requestAsImpostor(new URL(first.url));
     expect([refusal.slice(0, 12), afterResuming]).toEqual(["HTTP/1.1 401", ""]);
     expect(await first.stop()).toBe(0);
     const second = await serve();

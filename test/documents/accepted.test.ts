@@ -62,7 +62,7 @@ const REFUSED: Readonly<Record<string, Readonly<Record<string, string>>>> = {
 };
 
 /** Warnings about valid documents: the field, and a part of the message. */
-const WARNED: Readonly<Record<string, readonly [path: string, says: string]>> = {
+const WARNED: Readonly<Record<string, readonly [path: string, message: string]>> = {
   "DestinationRule xenonle-fjordtu/birchze-dr": [
     "spec.trafficPolicy.outlierDetection.consecutiveErrors",
     "is ignored, as in Istio",
@@ -107,10 +107,10 @@ test("each document is accepted, or refused for a reason of Istio's own", async 
   for (const { title, text } of USER_DOCUMENTS) {
     const problems = await validate(text);
     const paths = problems.map(([path]) => path);
-    const [warned, says = ""] = WARNED[title] ?? [];
+    const [warned, message = ""] = WARNED[title] ?? [];
     const expected = [...Object.keys(REFUSED[title] ?? {}), ...notYetIn(text)];
     expect([title, ...paths]).toEqual([title, ...(warned === undefined ? expected : [warned])]);
-    if (warned !== undefined) expect(problems[0]?.[1]).toContain(says);
+    if (warned !== undefined) expect(problems[0]?.[1]).toContain(message);
   }
 });
 

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { TextEnd } from "../support/base/text-stream.ts";
 import { gateway, HTTP } from "../support/gateway/gateway-api-yaml.ts";
-import { EdgeWorld } from "../support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../support/gateway/gateway-mesh.ts";
 import { userDocument } from "../support/policy/user-documents.ts";
 
 interface Program {
@@ -27,37 +27,37 @@ spec:
 `;
 const portOf = (name: string): number => 9_000 + (Bun.hash.crc32(name) % 1_000);
 
-type Ask = (world: EdgeWorld) => string;
+type Probe = (world: GatewayMesh) => string;
 
 /** The request gets `expected`, and `otherwise` where one of the documents is missing. */
 function expectByDocuments(
   programs: readonly Program[],
   documents: readonly (readonly [title: string, otherwise: readonly string[]])[],
-  expected: readonly (readonly [Ask, string])[],
+  expected: readonly (readonly [Probe, string])[],
   around = "",
 ): void {
-  const answers = (titles: readonly string[]): readonly string[] => {
+  const results = (titles: readonly string[]): readonly string[] => {
     const yaml = [...programs.map(program), ...titles.map(userDocument), around].join("");
-    const world = new EdgeWorld(yaml, []);
-    return expected.map(([ask]) => ask(world));
+    const world = new GatewayMesh(yaml, []);
+    return expected.map(([probe]) => probe(world));
   };
   const titles = documents.map(([title]) => title);
-  expect(answers(titles)).toEqual(expected.map(([, answer]) => answer));
+  expect(results(titles)).toEqual(expected.map(([, result]) => result));
   for (const [without, otherwise] of documents)
-    expect([without, answers(titles.filter((title) => title !== without))]).toEqual([
+    expect([without, results(titles.filter((title) => title !== without))]).toEqual([
       without,
       [...otherwise],
     ]);
 }
 
-const outside =
-  (request: string): Ask =>
+const fromOutside =
+  (request: string): Probe =>
   (world) =>
-    world.answer(request);
+    world.response(request);
 const within =
-  (caller: string, service: string, request: string): Ask =>
+  (caller: string, service: string, request: string): Probe =>
   (world) =>
-    world.answerWithin(caller, service, request) || "refused";
+    world.responseWithin(caller, service, request) || "refused";
 
 test("Gateway, VirtualService and DestinationRule", () => {
   expectByDocuments(
@@ -71,8 +71,8 @@ test("Gateway, VirtualService and DestinationRule", () => {
       ["DestinationRule default/birchpe-dr", ["503", "503"]],
     ],
     [
-      [outside("GET /b; host: any.example"), "200 b"],
-      [outside("GET /; host: any.example"), "200 a"],
+      [fromOutside("GET /b; host: any.example"), "200 b"],
+      [fromOutside("GET /; host: any.example"), "200 a"],
     ],
   );
 });
@@ -112,7 +112,7 @@ test("RequestAuthentication", () => {
 });
 
 test("PeerAuthentication", () => {
-  const plain: Ask = ({ mesh }) => {
+  const plain: Probe = ({ mesh }) => {
     const client = new TextEnd();
     const to = { address: "10.0.0.2", port: portOf("quillze") };
     client.attach(mesh.server.arrive(client, { address: "198.51.100.7", to }));
@@ -143,7 +143,7 @@ spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } }
 
 test("ServiceEntry", () => {
   const address = "192.0.2.50";
-  const callOutside: Ask = ({ mesh }) => {
+  const callOutside: Probe = ({ mesh }) => {
     mesh.fabric.host(address).listen(80, (stream) => {
       const app = new TextEnd().attach(stream);
       app.onText = () => app.send("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n");
@@ -182,7 +182,7 @@ test("HTTPRoute", () => {
   expectByDocuments(
     [{ name: "kioskqu", service: "kioskqu-rivertu" }],
     [["HTTPRoute default/zebrawi-kioskqu-rivertu", ["404"]]],
-    [[outside("GET /; host: 19871506.northce"), "200 kioskqu"]],
+    [[fromOutside("GET /; host: 19871506.northce"), "200 kioskqu"]],
     gateway(
       "[{ name: http, port: 80, protocol: HTTP, allowedRoutes: { namespaces: { from: All } } }]",
       "",
@@ -195,13 +195,13 @@ test("Gateway and GatewayClass of the Gateway API", () => {
   expectByDocuments(
     [],
     [["KubernetesGateway istio-gateway/kioskqu-gateway", ["nobody listens"]]],
-    [[outside("GET /; host: a.kioskqu-emberno.jettyfj"), "404"]],
+    [[fromOutside("GET /; host: a.kioskqu-emberno.jettyfj"), "404"]],
   );
   // Another controller's class: its Gateways are not served here.
   expectByDocuments(
     [],
     [["GatewayClass default/stonegr", ["404"]]],
-    [[outside("GET /; host: a.example"), "nobody listens"]],
+    [[fromOutside("GET /; host: a.example"), "nobody listens"]],
     gateway(HTTP).replace("istio", "stonegr"),
   );
 });

@@ -93,14 +93,14 @@ function message(g: Generator, startLine: string, first: readonly string[]): str
   return `${startLine}\r\n${fields.map((line) => `${line}\r\n`).join("")}\r\n${BODIES[body]}`;
 }
 
-function bend(g: Generator, text: string): string {
-  let bent = text;
+function mutate(g: Generator, text: string): string {
+  let mutated = text;
   for (let times = g.chance(0.4) ? 1 + g.below(2) : 0; times > 0; times--) {
-    const at = g.below(bent.length + 1);
+    const at = g.below(mutated.length + 1);
     const cut = g.below(3);
-    bent = bent.slice(0, at) + (g.chance(0.7) ? g.one(NOISE) : "") + bent.slice(at + cut);
+    mutated = mutated.slice(0, at) + (g.chance(0.7) ? g.one(NOISE) : "") + mutated.slice(at + cut);
   }
-  return bent;
+  return mutated;
 }
 
 /** So unlike that bending one makes no other. */
@@ -114,7 +114,7 @@ export function requests(g: Generator): string {
     const line = `${method} ${target} HTTP/1.${g.chance(0.9) ? 1 : 0}`;
     return message(g, line, g.chance(0.95) ? ["Host: a", `X-Request-Id: ${IDS[i]}`] : []);
   });
-  return bend(g, all.join(""));
+  return mutate(g, all.join(""));
 }
 
 const STATUSES = [
@@ -133,11 +133,11 @@ export function responses(g: Generator): string {
   const all = Array.from({ length: 1 + g.below(3) }, () =>
     message(g, `HTTP/1.${g.chance(0.9) ? 1 : 0} ${g.one(STATUSES)}`, []),
   );
-  return bend(g, all.join(""));
+  return mutate(g, all.join(""));
 }
 
 /** What an app says to one request: interim responses perhaps, and one that is final; not alone: perhaps more than anybody asked for. */
-export function answer(g: Generator, isAlone: boolean): string {
+export function appResponse(g: Generator, isAlone: boolean): string {
   const version = g.chance(0.9) ? 1 : 0;
   const interims = g
     .some(["100 Continue", "103 "], g.chance(0.8) ? 0 : 2)
@@ -150,5 +150,5 @@ export function answer(g: Generator, isAlone: boolean): string {
     return "HTTP/1.1 101 Up\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\nopaque\r\n\r\n";
   const text = message(g, `HTTP/1.${version} ${status}`, []);
   const followed = isAlone || g.chance(0.9) ? text : text + responses(g);
-  return interims.join("") + (g.chance(0.7) ? followed : bend(g, followed));
+  return interims.join("") + (g.chance(0.7) ? followed : mutate(g, followed));
 }

@@ -4,8 +4,8 @@
 // add it to corpus/http1-proxy.json, so that it is tried first ever after.
 import { expect, test } from "bun:test";
 import corpus from "./corpus/http1-proxy.json" with { type: "json" };
-import { answer, Generator, requests } from "./http1-messages.ts";
-import { readOtherwise, type Shown } from "./llhttp.ts";
+import { appResponse, Generator, requests } from "./http1-messages.ts";
+import { llhttpMismatches, type Sample } from "./llhttp.ts";
 import { type ProxyCase, runCase } from "./proxy-case.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2);
@@ -13,7 +13,7 @@ const START = Number(process.env["FUZZ_SEED"] ?? Date.now() % 2 ** 31);
 /** Of this process, however long it runs: 160 MB are usual, and a world that each case leaves behind is 3 GB in a minute. */
 const RSS_BYTES_MAX = 600_000_000;
 /** Requests and answers that passed and are shown to llhttp as well. */
-const SHOWN_MAX = 20_000;
+const SAMPLES_MAX = 20_000;
 
 function makeCase(seed: number): ProxyCase {
   const g = new Generator(seed);
@@ -23,7 +23,7 @@ function makeCase(seed: number): ProxyCase {
   return {
     client: requests(g),
     answers: Array.from({ length: 3 }, () => ({
-      text: answer(g, isAlone),
+      text: appResponse(g, isAlone),
       isEarly: g.chance(0.1),
       ends: g.chance(0.2),
     })),
@@ -46,28 +46,28 @@ test(
     const until = performance.now() + SECONDS * 1_000;
     let runs = 0;
     let passed = 0;
-    let answered = 0;
-    const shown: Shown[] = [];
+    let responded = 0;
+    const samples: Sample[] = [];
     for (; performance.now() < until; runs++) {
       const one = makeCase((START + runs) | 0);
       if (SIMPLE.test(one.client)) continue;
       try {
         const found = runCase(one);
         passed += found.passed;
-        answered += found.answered;
-        if (shown.length < SHOWN_MAX) shown.push(...found.shown);
+        responded += found.responded;
+        if (samples.length < SAMPLES_MAX) samples.push(...found.samples);
       } catch (cause) {
         const name = `${cause instanceof Error ? cause.message : cause} (FUZZ_SEED=${START + runs})`;
         throw new Error(JSON.stringify({ name, case: one }), { cause });
       }
     }
     process.stdout.write(
-      `proxy fuzz: seeds ${START} to ${START + runs - 1}, ${passed} requests passed, ${answered} answers\n`,
+      `proxy fuzz: seeds ${START} to ${START + runs - 1}, ${passed} requests passed, ${responded} answers\n`,
     );
     // A fuzz in which everything is refused proves nothing.
     expect(passed).toBeGreaterThan(runs / 4 - 25);
-    expect(answered).toBeGreaterThan(runs / 8 - 25);
-    expect(readOtherwise(shown)).toEqual([]);
+    expect(responded).toBeGreaterThan(runs / 8 - 25);
+    expect(llhttpMismatches(samples)).toEqual([]);
     expect(process.memoryUsage.rss()).toBeLessThan(RSS_BYTES_MAX);
   },
   SECONDS * 1_000 + 30_000,

@@ -23,7 +23,7 @@ import corpus from "./corpus/http1-codec.json" with { type: "json" };
 import { Generator, requests, responses } from "./http1-messages.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2);
-const ROOM = 8192;
+const CAPACITY = 8192;
 const TAIL = bytesOfLatin1("x-request-id: 1\r\n");
 
 /** What the codec decided on, and the bytes that leave. */
@@ -53,13 +53,13 @@ function scanInPieces(
 }
 
 function editedHead(head: RequestHead | ResponseHead): string {
-  const out = new Uint8Array(ROOM);
+  const out = new Uint8Array(CAPACITY);
   const end = editInto(head, TAIL, 0, TAIL.length, out, 0, out.length);
   const text = latin1(out.subarray(0, end));
   const copy = head.bytes;
   const saved = copy.slice();
-  const placedEnd = editInPlace(head, TAIL, 0, TAIL.length, copy.length);
-  expect(latin1(copy.subarray(head.start, placedEnd))).toBe(text);
+  const editedEnd = editInPlace(head, TAIL, 0, TAIL.length, copy.length);
+  expect(latin1(copy.subarray(head.start, editedEnd))).toBe(text);
   copy.set(saved);
   return text;
 }
@@ -130,7 +130,7 @@ function takeNaively(
 
 /** Says how many messages were carried. */
 function runOnce(g: Generator, text: string, kind: "request" | "response"): number {
-  const bytes = new Uint8Array(text.length + ROOM);
+  const bytes = new Uint8Array(text.length + CAPACITY);
   bytes.set(bytesOfLatin1(text));
   let at = 0;
   let count = 0;

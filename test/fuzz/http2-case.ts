@@ -4,19 +4,19 @@
 import type { TextEnd } from "../support/base/text-stream.ts";
 import { Http2End } from "../support/http/http2-end.ts";
 import { ClientHop, ServerHop } from "../support/http/http2-hop.ts";
-import { type NaiveTaken, takeMessage } from "../support/http/naive-exchange.ts";
+import { type NaiveParsed, takeMessage } from "../support/http/naive-exchange.ts";
 import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
 import { Generator } from "./http1-messages.ts";
-import { bend, FrameWriter, request, response, write } from "./http2-frames.ts";
-import { type FoundMessage, readByNghttp2, type ShownFrames } from "./nghttp2.ts";
+import { FrameWriter, mutate, request, response, write } from "./http2-frames.ts";
+import { type FoundMessage, type FrameSample, readByNghttp2 } from "./nghttp2.ts";
 
-export interface Http2Case extends ShownFrames {
+export interface Http2Case extends FrameSample {
   readonly splits: boolean;
 }
 /** Comparable. */
-type Told = readonly unknown[];
+type Summary = readonly unknown[];
 export interface Ran extends Http2Case {
-  readonly passed: readonly Told[];
+  readonly passed: readonly Summary[];
 }
 
 const PREFACE_BYTES = 24;
@@ -32,11 +32,11 @@ export function requestsCase(seed: number): Http2Case {
     if (g.chance(0.2)) writer.noise(2 * i + 1, false);
     write(writer, g, 2 * i + 1, request(g, `id-${i}`));
   }
-  return { ...bent(g, writer, PREFACE_BYTES + SETTINGS_BYTES), said: "client", methods: [] };
+  return { ...mutated(g, writer, PREFACE_BYTES + SETTINGS_BYTES), said: "client", methods: [] };
 }
 
 /** What an app says to requests of these methods. */
-export function answersCase(seed: number): Http2Case {
+export function responsesCase(seed: number): Http2Case {
   const g = new Generator(seed);
   const writer = new FrameWriter(g);
   writer.settings();
@@ -47,17 +47,17 @@ export function answersCase(seed: number): Http2Case {
     if (g.chance(0.2)) writer.headers(id, [[":status", g.one(["100", "102", "103"])]], false);
     write(writer, g, id, response(g, `id-${id}`));
   }
-  return { ...bent(g, writer, SETTINGS_BYTES), said: "server", methods };
+  return { ...mutated(g, writer, SETTINGS_BYTES), said: "server", methods };
 }
 
-function bent(g: Generator, writer: FrameWriter, from: number) {
-  const bytes = g.chance(0.4) ? bend(g, writer.bytes, from) : writer.bytes;
+function mutated(g: Generator, writer: FrameWriter, from: number) {
+  const bytes = g.chance(0.4) ? mutate(g, writer.bytes, from) : writer.bytes;
   return { text: latin1(bytes), splits: g.chance(0.5) };
 }
 
 /** Passes it to an agent. */
 export function run(one: Http2Case): Ran {
-  return { ...one, passed: one.said === "client" ? requestsPassed(one) : answersPassed(one) };
+  return { ...one, passed: one.said === "client" ? requestsPassed(one) : responsesPassed(one) };
 }
 
 /** Says what it is told to say, and nothing behind it. */
@@ -67,15 +67,15 @@ function silentEnd(role: "client" | "server"): Http2End {
   return end;
 }
 
-function requestsPassed({ text, splits }: Http2Case): Told[] {
+function requestsPassed({ text, splits }: Http2Case): Summary[] {
   const client = silentEnd("client");
-  const hop = new ServerHop({ splits, answers: false }, client);
+  const hop = new ServerHop({ splits, response: false }, client);
   client.end.send(bytesOfLatin1(text));
   hop.pass(2_000);
-  const passed: Told[] = [];
+  const passed: Summary[] = [];
   for (const app of hop.apps) {
     const taken = takeMessage(app.text, "request");
-    if (taken?.isWhole === true) passed.push(requestTold(taken));
+    if (taken?.isWhole === true) passed.push(summarizeRequest(taken));
     else if (taken === undefined && app.text !== "" && app.closed?.is !== "failed")
       throw new Error(`the app got what is no request: ${JSON.stringify(app.text)}`);
   }
@@ -84,7 +84,7 @@ function requestsPassed({ text, splits }: Http2Case): Told[] {
   return passed;
 }
 
-function answersPassed({ text, splits, methods }: Http2Case): Told[] {
+function responsesPassed({ text, splits, methods }: Http2Case): Summary[] {
   const hop = new ClientHop({ splits }, () => silentEnd("server"));
   const clients = methods.map((method) => {
     const client = hop.dial();
@@ -94,10 +94,10 @@ function answersPassed({ text, splits, methods }: Http2Case): Told[] {
   });
   hop.app().end.send(bytesOfLatin1(text));
   hop.pass(2_000);
-  const passed: Told[] = [];
+  const passed: Summary[] = [];
   for (const { method, client } of clients) {
-    const answer = finalAnswer(client, method);
-    if (answer !== undefined) passed.push(answer);
+    const summary = finalResponse(client, method);
+    if (summary !== undefined) passed.push(summary);
   }
   for (const { client } of clients) client.stream?.reset();
   for (const app of hop.apps) app.end.stream?.reset();
@@ -106,7 +106,7 @@ function answersPassed({ text, splits, methods }: Http2Case): Told[] {
 }
 
 /** The app's own, once it is whole; what comes before it are interim ones. */
-function finalAnswer(client: TextEnd, method: string): Told | undefined {
+function finalResponse(client: TextEnd, method: string): Summary | undefined {
   for (let rest = client.text; rest !== ""; ) {
     const taken = takeMessage(rest, "response", method);
     if (taken === undefined && client.closed?.is === "failed") return undefined;
@@ -115,7 +115,7 @@ function finalAnswer(client: TextEnd, method: string): Told | undefined {
     rest = taken.rest;
     if (taken.line[1].startsWith("1")) continue;
     const isOwn = taken.fields.some(([name]) => name === "x-answer");
-    return isOwn && taken.isWhole ? answerTold(taken) : undefined;
+    return isOwn && taken.isWhole ? summarizeResponse(taken) : undefined;
   }
   return undefined;
 }
@@ -137,16 +137,19 @@ function joined(all: readonly (readonly [string, string])[], content: string): s
   return [...others, cookies.join("; ")].sort();
 }
 
-function requestTold({ line, fields, content }: NaiveTaken): Told {
+function summarizeRequest({ line, fields, content }: NaiveParsed): Summary {
   const host = fields.find(([name]) => name === "host")?.[1] ?? "";
   return [line[0], host, joined(fields, content), content, true];
 }
 
-function answerTold({ line, fields, content }: NaiveTaken): Told {
+function summarizeResponse({ line, fields, content }: NaiveParsed): Summary {
   return [line[1], joined(fields, content), content, true];
 }
 
-function foundTold({ id, fields, content, isWhole }: FoundMessage, { methods }: ShownFrames): Told {
+function summarizeFound(
+  { id, fields, content, isWhole }: FoundMessage,
+  { methods }: FrameSample,
+): Summary {
   const of = (name: string): string => fields.find(([n]) => n === name)?.[1] ?? "";
   // An end of HTTP/1.1 has the whole of such an answer with its head.
   const isBodiless = methods[(id - 1) / 2] === "HEAD" || /^(204|304)$/.test(of(":status"));
@@ -161,37 +164,37 @@ function foundTold({ id, fields, content, isWhole }: FoundMessage, { methods }: 
 }
 
 interface Reading {
-  readonly told: readonly Told[];
+  readonly summaries: readonly Summary[];
   /** It ended the connection, or failed by itself (INTERNAL_ERROR: it reads ALTSVC, a frame of no known kind to us), and may not have read all. */
   readonly gaveUp: boolean;
 }
 
-const read = (all: readonly ShownFrames[]): Reading[] =>
+const read = (all: readonly FrameSample[]): Reading[] =>
   readByNghttp2(all).map(({ messages, faults }, i) => ({
-    told: messages.map((message) => foundTold(message, all[i] as ShownFrames)),
+    summaries: messages.map((message) => summarizeFound(message, all[i] as FrameSample)),
     gaveUp: faults.some((fault) => fault.startsWith("7 ") || fault.endsWith(" 2")),
   }));
-const has = ({ told }: Reading, one: Told): boolean =>
-  told.some((other) => Bun.deepEquals(one, other));
+const has = ({ summaries }: Reading, one: Summary): boolean =>
+  summaries.some((other) => Bun.deepEquals(one, other));
 /** Without authority and host, as HAProxy's health checks are: RFC 9113 8.3.1 allows it, and nghttp2 does not. */
-const isNameless = (told: Told): boolean => told.length === 5 && told[1] === "";
+const isNameless = (summary: Summary): boolean => summary.length === 5 && summary[1] === "";
 /** One reading in 200 of node's ends by a COMPRESSION_ERROR that the same bytes do not give again (seen with node 20.20). */
 const READINGS = 5;
 
 /** Throws where nghttp2 does not find what passed; returns how many messages are the same. Where nghttp2 ends the connection and RFC 9113
  *  asks for an error of the stream alone (5.1, 8.1.1: DATA behind its end, or before any HEADERS), it cannot be asked about the rest. */
-export function judge(all: readonly Ran[]): number {
+export function compareWithNghttp2(all: readonly Ran[]): number {
   const found = read(all);
   let same = 0;
   all.forEach(({ passed, ...one }, i) => {
     let reading = found[i] as Reading;
-    for (const message of passed.filter((told) => !isNameless(told))) {
+    for (const message of passed.filter((summary) => !isNameless(summary))) {
       for (let times = 1; times < READINGS && !has(reading, message); times++)
         reading = read([one])[0] as Reading;
       if (has(reading, message)) same++;
       else if (!reading.gaveUp)
         throw new Error(
-          `${JSON.stringify({ message, told: reading.told })}: ${JSON.stringify(one)}`,
+          `${JSON.stringify({ message, told: reading.summaries })}: ${JSON.stringify(one)}`,
         );
     }
   });

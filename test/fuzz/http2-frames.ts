@@ -303,7 +303,7 @@ export function write(writer: FrameWriter, g: Generator, id: number, message: Me
 }
 
 /** Octets changed, lost or added. */
-export function bend(g: Generator, bytes: Uint8Array, from: number): Uint8Array {
+export function mutate(g: Generator, bytes: Uint8Array, from: number): Uint8Array {
   const all = [...bytes];
   for (let times = 1 + g.below(2); times > 0; times--) {
     const at = from + g.below(all.length - from + 1);

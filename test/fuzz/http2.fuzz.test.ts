@@ -4,22 +4,29 @@
 // first ever after.
 import { expect, test } from "bun:test";
 import corpus from "./corpus/http2-codec.json" with { type: "json" };
-import { answersCase, type Http2Case, judge, type Ran, requestsCase, run } from "./http2-case.ts";
+import {
+  compareWithNghttp2,
+  type Http2Case,
+  type Ran,
+  requestsCase,
+  responsesCase,
+  run,
+} from "./http2-case.ts";
 
 /** Of each of the two. */
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2) / 2;
 const START = Number(process.env["FUZZ_SEED"] ?? Date.now() % 2 ** 31);
-const SHOWN_AT_ONCE = 500;
+const BATCH_SIZE = 500;
 
 test.each(corpus as { name: string; case: Http2Case }[])("once found: $name", ({ case: one }) => {
   const ran = run(one);
   expect(ran.passed.length).toBeGreaterThan(0);
-  judge([ran]);
+  compareWithNghttp2([ran]);
 });
 
 test.each([
   ["request", requestsCase],
-  ["answer", answersCase],
+  ["answer", responsesCase],
 ] as const)(
   "every %s that passes is the one that nghttp2 finds in the same bytes",
   (what, makeCase) => {
@@ -28,7 +35,7 @@ test.each([
     let same = 0;
     while (performance.now() < until) {
       const ran: Ran[] = [];
-      for (; ran.length < SHOWN_AT_ONCE && performance.now() < until; runs++) {
+      for (; ran.length < BATCH_SIZE && performance.now() < until; runs++) {
         const one = makeCase((START + runs) | 0);
         try {
           ran.push(run(one));
@@ -36,7 +43,7 @@ test.each([
           throw new Error(`${cause}: ${JSON.stringify(one)}`, { cause });
         }
       }
-      same += judge(ran);
+      same += compareWithNghttp2(ran);
     }
     process.stdout.write(
       `http2 fuzz: seeds ${START} to ${START + runs - 1}, ${same} passed (${what})\n`,

@@ -3,7 +3,7 @@
 import { takeMessage } from "../support/http/naive-exchange.ts";
 
 /** Bytes as they left the agent, Latin-1: one message. */
-export interface Shown {
+export interface Sample {
   readonly kind: "request" | "response";
   /** Of a response, the request's: an answer to HEAD has no body. */
   readonly method: string;
@@ -42,17 +42,19 @@ process.stdin.on("end", () => {
 const READABLE = /^(GET|HEAD|POST|PUT|OPTIONS) [!-~]+ /;
 
 /** What llhttp reads otherwise than the naive reader does. */
-export function readOtherwise(all: readonly Shown[]): unknown[] {
-  const shown = all.filter(({ kind, text }) => kind === "response" || READABLE.test(text));
-  const node = Bun.spawnSync(["node", "-e", READER], { stdin: Buffer.from(JSON.stringify(shown)) });
+export function llhttpMismatches(all: readonly Sample[]): unknown[] {
+  const samples = all.filter(({ kind, text }) => kind === "response" || READABLE.test(text));
+  const node = Bun.spawnSync(["node", "-e", READER], {
+    stdin: Buffer.from(JSON.stringify(samples)),
+  });
   if (node.exitCode !== 0) throw new Error(`node failed: ${node.stderr}`);
   const read: unknown[] = JSON.parse(node.stdout.toString());
-  return shown
+  return samples
     .map((one, i) => ({ one, found: read[i], wanted: [readNaively(one)] }))
     .filter(({ found, wanted }) => !Bun.deepEquals(found, wanted));
 }
 
-function readNaively({ kind, method, text }: Shown): readonly string[] {
+function readNaively({ kind, method, text }: Sample): readonly string[] {
   const taken = takeMessage(text, kind, method);
   const [first = "", second = ""] = taken?.line ?? [];
   return [kind === "request" ? `${first} ${second}` : second, taken?.content ?? ""];

@@ -1,7 +1,7 @@
 // nghttp2, in node, as a strict reader of HTTP/2: it knows nothing of ours, and it is what many clients and apps around the agent read with.
 
 /** Bytes of one direction of a connection, Latin-1. */
-export interface ShownFrames {
+export interface FrameSample {
   /** `client`: what a client says. `server`: what a server says to requests on streams 1, 3, 5 and so on, of these methods. */
   readonly said: "client" | "server";
   readonly methods: readonly string[];
@@ -107,7 +107,7 @@ process.stdin.on("end", async () => {
 });
 `;
 
-export function readByNghttp2(all: readonly ShownFrames[]): Found[] {
+export function readByNghttp2(all: readonly FrameSample[]): Found[] {
   const node = Bun.spawnSync(["node", "-e", READER], { stdin: Buffer.from(JSON.stringify(all)) });
   if (node.exitCode !== 0) throw new Error(`node failed: ${node.stderr}`);
   return JSON.parse(node.stdout.toString());

@@ -3,7 +3,7 @@ import { canonicalJson } from "../../agent/api/resource.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
-  Unit,
+  ConfigUnit,
   UnitBody,
 } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -37,7 +37,7 @@ export class ChangingMesh {
     this.#workload();
   }
 
-  get units(): readonly Unit[] {
+  get units(): readonly ConfigUnit[] {
     return [...this.#bodies]
       .sort(([a], [b]) => (a < b ? -1 : 1))
       .map(([, body]) => canonicalJson(body))

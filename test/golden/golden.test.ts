@@ -7,7 +7,7 @@ import { readResources } from "../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import { EmbeddedCatalog } from "../../registry/catalog/embedded.ts";
 
 const cases = readdirSync(import.meta.dir, { withFileTypes: true })
@@ -62,8 +62,8 @@ async function compileCase(name: string) {
     resources: read.resources,
     services,
     endpoints,
-    slots: new SlotBook(64, 65_536).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(64, 65_536).draft(),
+    ports: new PortAllocator().draft(),
   });
 }
 

@@ -2,10 +2,10 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type { Unit } from "../../agent/api/session/session.ts";
+import type { ConfigUnit } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ConfigPlane, isAbandoned } from "../../agent/control/config/applier.ts";
+import { ConfigApplier, isAbandoned } from "../../agent/control/config/applier.ts";
 import { CompilerThreads } from "../../agent/control/config/compiler-threads.ts";
 import {
   DiskSnapshotStore,
@@ -14,7 +14,7 @@ import {
 } from "../../agent/control/config/snapshot-store.ts";
 import { startCompilerThread } from "../../agent/os/sys/thread.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { changedPlaces, wholeSnapshot } from "../../agent/policy/lookup/snapshot-parts.ts";
+import { changedParts, wholeSnapshot } from "../../agent/policy/lookup/snapshot-parts.ts";
 import { Tables } from "../../agent/policy/lookup/tables.ts";
 import { hiddenKey, type Snapshot, type SnapshotParts } from "../../agent/policy/snapshot.ts";
 import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
@@ -35,17 +35,17 @@ const diskAt = (stateDir: string, build = "now") =>
   new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG });
 
 class Host {
-  readonly plane: ConfigPlane;
+  readonly plane: ConfigApplier;
   /** Services in each compile. */
   readonly compiled: number[] = [];
 
   constructor(packsFromServices: number, store = NO_DISK, apart?: CompilerThreads) {
     // So few slots that they change hands.
     const config = { host: HOST, slotFirst: 0, slotCapacity: 3_000, packsFromServices };
-    this.plane = new ConfigPlane(config, {
+    this.plane = new ConfigApplier(config, {
       ...{ store, log: SILENT_LOG, hostAddresses: () => ADDRESSES.slice(0, 1) },
-      ...{ apart, clearSlots() {}, onSnapshot() {} },
-      steps: { judge: async () => "pending", follow() {} },
+      ...{ threadCompiler: apart, clearSlots() {}, onSnapshot() {} },
+      steps: { evaluate: async () => "pending", update() {} },
       compile: (input) => {
         this.compiled.push(input.services.length);
         return compile(input);
@@ -58,7 +58,7 @@ class Host {
   }
 
   /** As a server sends it: without the units that the agent has. */
-  accept(version: number, all: readonly Unit[]) {
+  accept(version: number, all: readonly ConfigUnit[]) {
     const units = all.map(({ hash }) => hash);
     const manifest = { epoch: 1, version, host: HOST, units, issuedAtMs: 0 };
     const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
@@ -68,9 +68,9 @@ class Host {
   }
 
   /** Resolves when the version is on disk. */
-  async store(version: number, all: readonly Unit[]): Promise<void> {
+  async store(version: number, all: readonly ConfigUnit[]): Promise<void> {
     await this.accept(version, all);
-    await this.plane.keep();
+    await this.plane.persist();
   }
 
   async boot(): Promise<this> {
@@ -103,7 +103,7 @@ function contentOf(given: Snapshot): unknown {
 }
 
 /** Each question goes to tables in which no part is open yet, and to tables in which other questions opened some. */
-function answersOf(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
+function lookupResults(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
   const random = new SeededRandom(seed);
   const pick = <T>(values: readonly T[]): T =>
     values[Math.floor(random.unit() * values.length)] as T;
@@ -113,9 +113,9 @@ function answersOf(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
     const service = pick(whole.services);
     const [name, port] = [pick([...service.names, `${pick(NAMES)}.example`]), pick(PORTS)];
     const address = pick([...ADDRESSES, "127.0.0.1", service.vip4 ?? "", service.vip6 ?? ""]);
-    const questions = [
+    const lookups = [
       (tables: Tables) => tables.serviceAt(address, port),
-      (tables: Tables) => tables.serviceAround(address, port),
+      (tables: Tables) => tables.fallbackService(address, port),
       (tables: Tables) => tables.serviceByHost(`${name.toUpperCase()}:1`, port),
       (tables: Tables) => tables.serviceByServerName(name, 443),
       (tables: Tables) => tables.callerAt("spiffe://mesh/ns/default/sa/app", address),
@@ -130,10 +130,10 @@ function answersOf(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
         return [host, ...workloads].map(({ hides }) => hides?.includes(key) ?? "sees all");
       },
     ];
-    const asked = (tables: Tables, ask: (typeof questions)[number]) =>
-      meaning(tables.snapshot, ask(tables));
-    const answers = questions.map((ask) => [asked(new Tables(given), ask), asked(used, ask)]);
-    return [name, address, port, resolve(name), answers];
+    const run = (tables: Tables, lookup: (typeof lookups)[number]) =>
+      meaning(tables.snapshot, lookup(tables));
+    const results = lookups.map((lookup) => [run(new Tables(given), lookup), run(used, lookup)]);
+    return [name, address, port, resolve(name), results];
   });
 }
 
@@ -146,12 +146,12 @@ function slotOwners(given: Snapshot): Map<number, string> {
   ];
   expect(new Map(owned).size).toBe(owned.length);
   const owners = new Map(owned);
-  const told = [...(given.parts?.hostSlots ?? [])];
+  const hostSlots = [...(given.parts?.hostSlots ?? [])];
   for (const { host, slots } of given.endpoints)
-    if (host !== undefined) told.push([host, slots.hostHealth ?? -1]);
-  for (const [, slot] of told) expect(owners.has(slot)).toBe(false);
+    if (host !== undefined) hostSlots.push([host, slots.hostHealth ?? -1]);
+  for (const [, slot] of hostSlots) expect(owners.has(slot)).toBe(false);
   for (const { host, slots } of endpoints)
-    expect(slots.hostHealth).toBe(new Map(told).get(host ?? ""));
+    expect(slots.hostHealth).toBe(new Map(hostSlots).get(host ?? ""));
   return owners;
 }
 
@@ -178,10 +178,10 @@ async function compare(seed: number, steps: number): Promise<number> {
     }
     const [now, whole] = [packing.snapshot, plain.snapshot];
     expect([seed, version, contentOf(now)]).toEqual([seed, version, contentOf(whole)]);
-    const answers = answersOf(whole, whole, version);
-    expect([seed, version, answersOf(now, whole, version)]).toEqual([seed, version, answers]);
+    const results = lookupResults(whole, whole, version);
+    expect([seed, version, lookupResults(now, whole, version)]).toEqual([seed, version, results]);
     const owners = slotOwners(now);
-    const narrowed = before && changedPlaces(before, now);
+    const narrowed = before && changedParts(before, now);
     if (narrowed === undefined || before === undefined || plainBefore === undefined) continue;
     partial++;
     expect(pairChanges(narrowed)).toEqual(pairChanges([plainBefore, whole]));
@@ -207,7 +207,7 @@ fullTierTest()(
 );
 
 /** The first mesh, with other endpoints of its last service. */
-function unitsAt(version: number, ...more: readonly Unit[]): readonly Unit[] {
+function unitsAt(version: number, ...more: readonly ConfigUnit[]): readonly ConfigUnit[] {
   const first = new ChangingMesh(3).units;
   const endpoint = {
     ...{ address: `10.1.0.${version}`, host: "far", workload: "n", namespace: "default" },
@@ -269,7 +269,7 @@ test("an old process follows packed versions, also when it skips some", async ()
   for (let version = 1; version <= 12; version++, mesh.change()) {
     if (!(await serving.accept(version, mesh.units)).ok) mesh.undo();
     if (version % 3 === 1) continue;
-    expect((await old.plane.follow(serving.plane.sources as Sources)).ok).toBe(true);
+    expect((await old.plane.applyFromSuccessor(serving.plane.sources as Sources)).ok).toBe(true);
     // It keeps its number while the units are the same.
     const followed = { ...old.snapshot, version: serving.snapshot.version };
     expect(contentOf(followed)).toEqual(contentOf(serving.snapshot));
@@ -303,7 +303,7 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(await next.plane.bootCompiled()).toBe(false);
   await next.plane.bootSources();
   expect(contentOf(next.snapshot)).toEqual(contentOf(host.snapshot));
-  await next.plane.settled();
+  await next.plane.flush();
   expect(existsSync(log)).toBe(false);
 });
 
@@ -320,14 +320,14 @@ test.each([
   ["rewritten", "other"],
 ])("no change is lost after a failed successor has %s the files", async (_, build) => {
   const { host, stateDir } = await storedThree();
-  await host.plane.settled();
+  await host.plane.flush();
   const successor = await new Host(0, diskAt(stateDir, build)).boot();
   await successor.store(4, [...REFERRING.slice(0, 1), ...unitsAt(4)]);
-  if (build === "other") await successor.plane.settled();
+  if (build === "other") await successor.plane.flush();
   await host.store(5, unitsAt(5));
   const next = await new Host(0, diskAt(stateDir)).boot();
   expect(next.plane.unitHashes).toEqual(host.plane.unitHashes);
-  await next.plane.settled();
+  await next.plane.flush();
 });
 
 test("a step is kept while changes go on", async () => {
@@ -338,9 +338,9 @@ test("a step is kept while changes go on", async () => {
   const host: Host = new Host(0, { ...NO_DISK, append: () => change().then(() => true) });
   await host.store(1, unitsAt(1));
   await change();
-  await host.plane.keep();
+  await host.plane.persist();
   expect(version).toBeLessThan(12);
-  await host.plane.settled();
+  await host.plane.flush();
 });
 
 test("a torn last change leaves the version before it", async () => {
@@ -348,12 +348,12 @@ test("a torn last change leaves the version before it", async () => {
   writeFileSync(log, readFileSync(log, "utf8").slice(0, -9));
   const next = await new Host(0, diskAt(crashed)).boot();
   expect(next.snapshot.version).toBe(2);
-  await next.plane.settled();
+  await next.plane.flush();
 });
 
 test("an agent that ends leaves whole files, which its own build serves as they are and another build compiles", async () => {
   const { host, stateDir, log } = await storedThree();
-  await host.plane.settled();
+  await host.plane.flush();
   expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
   const same = await new Host(0, diskAt(stateDir)).boot();
   expect([same.compiled, contentOf(same.snapshot)]).toEqual([[], contentOf(host.snapshot)]);
@@ -361,12 +361,12 @@ test("an agent that ends leaves whole files, which its own build serves as they 
   expect(same.compiled).toEqual(host.compiled.slice(-1));
   expect(contentOf(same.snapshot)).toEqual(contentOf(host.snapshot));
   slotOwners(same.snapshot);
-  for (const one of [host, same]) await one.plane.settled();
+  for (const one of [host, same]) await one.plane.flush();
   // An older agent rewrites the whole files and leaves the changes of before where they are.
   cpSync(log, `${stateDir}/snapshot/changes.log`);
   const other = await new Host(Number.POSITIVE_INFINITY, diskAt(stateDir, "other")).boot();
   expect(contentOf(other.snapshot)).toEqual(contentOf(host.snapshot));
-  await other.plane.settled();
+  await other.plane.flush();
 });
 
 test("every text is unpacked as it was", () => {
@@ -383,7 +383,7 @@ test("every text is unpacked as it was", () => {
 });
 
 /** A version that is large enough for the compiler's thread. Its many more units make no services, so it compiles fast. */
-const largeAt = (version: number, ...more: readonly Unit[]): readonly Unit[] =>
+const largeAt = (version: number, ...more: readonly ConfigUnit[]): readonly ConfigUnit[] =>
   unitsAt(
     version,
     ...Array.from({ length: 1_000 }, (_, i) =>
@@ -392,7 +392,7 @@ const largeAt = (version: number, ...more: readonly Unit[]): readonly Unit[] =>
     ...more,
   );
 const threads = (start = startCompilerThread) => new CompilerThreads({ start, log: SILENT_LOG });
-const policy = (kind: string, spec: object): Unit => {
+const policy = (kind: string, spec: object): ConfigUnit => {
   const metadata = { name: "default", namespace: "default" };
   const resource = { apiVersion: "security.istio.io/v1", kind, metadata, spec };
   return unitOf({ is: "resource", resource });
@@ -416,7 +416,7 @@ test("another thread compiles a large version with the same result, slots and re
   }
   expect(verdicts).toEqual([true, true, false, true]);
   expect(apart.compiled).toEqual([apart.snapshot.services.length + 1]); // only the second version
-  await apart.plane.settled();
+  await apart.plane.flush();
   const booted = await new Host(0, diskAt(stateDir)).boot();
   Bun.gc(true); // the parsed manifest is held weakly
   expect([booted.compiled, booted.plane.unitHashes]).toEqual([[], here.plane.unitHashes]);
@@ -433,7 +433,7 @@ test("an agent that cannot start a thread compiles in its own", async () => {
 
 test("a version whose compile is under way at a stop never goes live", async () => {
   const start: typeof startCompilerThread = (events) => {
-    queueMicrotask(() => void host.plane.settled());
+    queueMicrotask(() => void host.plane.flush());
     return startCompilerThread(events);
   };
   const host: Host = new Host(0, NO_DISK, threads(start));
@@ -447,7 +447,7 @@ test("a version whose compile is under way at a stop never goes live", async () 
 test("a large version that arrives just before a stop is taken only after a resumption", async () => {
   const host = new Host(0, NO_DISK, threads());
   const accepted = host.accept(1, largeAt(1));
-  await host.plane.settled();
+  await host.plane.flush();
   expect([(await accepted).ok, host.plane.snapshot]).toEqual([false, undefined]);
   host.plane.resume();
   expect([(await host.accept(1, largeAt(1))).ok, host.compiled]).toEqual([true, []]);

@@ -5,7 +5,7 @@ import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { CompileInput } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 
 const HOSTS = [
   "reviews",
@@ -309,7 +309,7 @@ export const anyInput: fc.Arbitrary<CompileInput> = fc
     mesh: { trustDomain: "lab", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
     host: { name: "vm1", addresses: ["10.0.0.1", "FD00::1"] },
     endpoints: new Map(listed),
-    slots: new SlotBook(0, capacity).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(0, capacity).draft(),
+    ports: new PortAllocator().draft(),
     ...rest,
   }));

@@ -1,16 +1,16 @@
 // Resources that refer to the services of ChangingMesh in ways that it does not generate. Later ones change the meaning of earlier ones.
 import { canonicalJson } from "../../agent/api/resource.ts";
-import type { Unit } from "../../agent/api/session/session.ts";
+import type { ConfigUnit } from "../../agent/api/session/session.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 
-export function unitOf(value: object): Unit {
+export function unitOf(value: object): ConfigUnit {
   const body = canonicalJson(value);
   return { hash: sha256Hex(body), body };
 }
 
 const [GATEWAY_API, ISTIO] = ["gateway.networking.k8s.io", "networking.istio.io"];
 
-function resource(group: string, kind: string, namespace: string, spec: object): Unit {
+function resource(group: string, kind: string, namespace: string, spec: object): ConfigUnit {
   const metadata = { name: "one", namespace };
   return unitOf({ is: "resource", resource: { apiVersion: `${group}/v1`, kind, metadata, spec } });
 }
@@ -20,7 +20,7 @@ export const DENY_ALL = resource("security.istio.io", "AuthorizationPolicy", "de
 const service = (name: string) => ({ group: "", kind: "Service", name, namespace: "default" });
 const to = (name: string) => [{ backendRefs: [{ ...service(name), port: 80 }] }];
 
-export const REFERRING: readonly Unit[] = [
+export const REFERRING: readonly ConfigUnit[] = [
   resource(GATEWAY_API, "HTTPRoute", "shop", { parentRefs: [service("a")], rules: to("n") }),
   resource(GATEWAY_API, "ReferenceGrant", "default", {
     from: [{ group: GATEWAY_API, kind: "HTTPRoute", namespace: "shop" }],

@@ -4,7 +4,7 @@ import fc from "fast-check";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../agent/policy/authz/authorize.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
 import { pickDestination, routeHttp, routeTcp } from "../../agent/policy/lookup/match-route.ts";
 import { Tables } from "../../agent/policy/lookup/tables.ts";
 import type { RequestView } from "../../agent/policy/request-view.ts";
@@ -50,11 +50,11 @@ const CALLER = { identity: "spiffe://lab/ns/default/sa/a", address: "10.0.0.1" }
 const REACHED = { port: 80, address: "10.0.0.1" };
 
 /** The data path's questions, all of them. */
-function askEverything(snapshot: Snapshot): void {
+function runLookups(snapshot: Snapshot): void {
   const tables = new Tables(snapshot);
   for (const { ports, names } of snapshot.services) {
     for (const name of names) expect(tables.resolveName(name)).not.toBe("not_ours");
-    for (const port of ports) askPort(tables, port);
+    for (const port of ports) lookUpRoutes(tables, port);
   }
   for (const [i, { address, port, mesh }] of snapshot.endpoints.entries()) {
     expect(tables.endpointAt(address, port)).toBeDefined();
@@ -67,7 +67,7 @@ function askEverything(snapshot: Snapshot): void {
   }
 }
 
-function askPort(tables: Tables, port: ServicePort): void {
+function lookUpRoutes(tables: Tables, port: ServicePort): void {
   for (const client of [undefined, ...tables.snapshot.workloads.keys()]) {
     const route = routeHttp(tables, client, port, REQUEST);
     if (route?.action.is === "forward") pickDestination(route.action.destinations, 0.5);
@@ -81,7 +81,7 @@ describe("totality", () => {
       fc.property(anyInput, (input) => {
         const { snapshot } = compile(input);
         checkIndices(snapshot);
-        askEverything(snapshot);
+        runLookups(snapshot);
       }),
       { numRuns: 300 },
     );
@@ -101,8 +101,8 @@ describe("totality", () => {
           compile({
             ...input,
             resources,
-            slots: new SlotBook(0, 5000).draft(),
-            ports: new PortBook().draft(),
+            slots: new SlotAllocator(0, 5000).draft(),
+            ports: new PortAllocator().draft(),
           });
         expect(again(shuffled.map(({ doc }) => doc)).snapshot).toEqual(again(named).snapshot);
       }),

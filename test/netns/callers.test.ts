@@ -8,7 +8,7 @@ import {
   planned,
   RATINGS_UID,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
   VIP6,
 } from "./support/redirect-plan.ts";
@@ -22,20 +22,20 @@ function suite(backend: Backend): void {
   let agent: Actor;
   let reviews: Actor;
   let ratings: Actor;
-  let stranger: Actor;
+  let unmanaged: Actor;
   let lastPort = 40_000;
 
   beforeAll(async () => {
     lab = await Lab.up();
-    [agent, reviews, ratings, stranger] = await Promise.all([
+    [agent, reviews, ratings, unmanaged] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
       lab.actor("host", RATINGS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
     ]);
     for (const address of ["127.0.0.1", "::1"])
       for (const port of [15_001, 15_101, 15_102])
-        await agent.ask({ act: "listenRedirected", address, port, resets: true });
+        await agent.send({ act: "listenRedirected", address, port, resets: true });
     const endpoints = [[PEER.ip, 80] as const, [PEER.ip6, 80] as const];
     // With the guard: it changes what the host's filters see of a redirected packet.
     const plan = planned(backend, { endpoints });
@@ -43,16 +43,16 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  const arrived = (): Promise<Record<string, number>> => agent.ask({ act: "seen" });
+  const arrived = (): Promise<Record<string, number>> => agent.send({ act: "seen" });
 
   /** One after the other, from the same port to the same place; the agent resets whatever arrives. What the second one hears. */
   async function take(first: Actor, second: Actor, address: string, at: number): Promise<string> {
-    await agent.ask({ act: "forget" });
+    await agent.send({ act: "forget" });
     const order = { act: "hold", name: "it", address, port: 80, from: ++lastPort };
-    await first.ask(order);
+    await first.send(order);
     expect(await isSeen(address, at)).toBe(true);
-    await agent.ask({ act: "forget" });
-    return await second.ask(order);
+    await agent.send({ act: "forget" });
+    return await second.send(order);
   }
 
   const isSeen = (address: string, at: number): Promise<boolean> =>
@@ -60,10 +60,10 @@ function suite(backend: Backend): void {
 
   for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6]) {
     test(`another user with the port of a workload's reset connection is not taken for it (${address})`, async () => {
-      expect(await take(reviews, stranger, address, 15_101)).toContain("ECONNREFUSED");
+      expect(await take(reviews, unmanaged, address, 15_101)).toContain("ECONNREFUSED");
       expect(await take(reviews, ratings, address, 15_101)).toContain("ECONNREFUSED");
       expect(await take(ratings, reviews, address, 15_102)).toContain("ECONNREFUSED");
-      expect(await take(stranger, reviews, address, 15_001)).toContain("ECONNREFUSED");
+      expect(await take(unmanaged, reviews, address, 15_001)).toContain("ECONNREFUSED");
       expect(await arrived()).toEqual({});
     });
 
@@ -72,17 +72,17 @@ function suite(backend: Backend): void {
       expect(await isSeen(address, 15_101)).toBe(true);
       await take(ratings, ratings, address, 15_102);
       expect(await isSeen(address, 15_102)).toBe(true);
-      await take(stranger, stranger, address, 15_001);
+      await take(unmanaged, unmanaged, address, 15_001);
       expect(await isSeen(address, 15_001)).toBe(true);
     });
   }
 
   test("another user with the port of a connection that the agent reset comes out at his own listener", async () => {
-    await agent.ask({ act: "noteCalls" });
+    await agent.send({ act: "noteCalls" });
     for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6])
       for (const [first, second, at, next] of [
-        [reviews, stranger, 15_101, 15_001],
-        [stranger, ratings, 15_001, 15_102],
+        [reviews, unmanaged, 15_101, 15_001],
+        [unmanaged, ratings, 15_001, 15_102],
         [ratings, reviews, 15_102, 15_101],
       ] as const) {
         expect(await take(first, second, address, at)).not.toContain("ECONNREFUSED");

@@ -6,9 +6,9 @@ import { join, resolve } from "node:path";
 import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
 import type { Finding } from "../../cli/host/finding.ts";
 import { canRun, HOST, Lab } from "./support/lab.ts";
-import { BACKENDS, planned, STRANGER_UID } from "./support/redirect-plan.ts";
+import { BACKENDS, planned, UNMANAGED_UID } from "./support/redirect-plan.ts";
 
-interface Told {
+interface CheckResult {
   readonly code: number;
   readonly problems: readonly Finding[];
   readonly all: readonly Finding[];
@@ -35,7 +35,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     check !== "demo" &&
     check !== "process" &&
     group !== "names";
-  const check = async (first: readonly string[] = [], triesLeft = 2): Promise<Told> => {
+  const check = async (first: readonly string[] = [], triesLeft = 2): Promise<CheckResult> => {
     const { code, stdout, stderr } = await lab.runner.run([...first, ...meshctl, ...options]);
     if (stdout === "") throw new Error(stderr);
     const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
@@ -101,23 +101,23 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
   });
 
   test("a taken port is told with the process that holds it, on either family", async () => {
-    const stranger = await lab.actor("host", STRANGER_UID);
-    await stranger.ask({ act: "listenPlain", address: HOST.ip, port: 15_006 });
-    await stranger.ask({ act: "listenPlain", address: "::1", port: 15_001 });
+    const holder = await lab.actor("host", UNMANAGED_UID);
+    await holder.send({ act: "listenPlain", address: HOST.ip, port: 15_006 });
+    await holder.send({ act: "listenPlain", address: "::1", port: 15_001 });
     const { code, problems } = await check();
     expect(code).toBe(1);
     expect(problems.map(({ check: name }) => name)).toEqual(["taken", "taken"]);
     for (const { found } of problems) expect(found).toMatch(/pid \d+ \(\S+: .*actor.*\), uid/);
-    expect(problems[0]?.found).toContain(`uid ${STRANGER_UID}`);
-    stranger.kill();
-    await stranger.ended;
+    expect(problems[0]?.found).toContain(`uid ${UNMANAGED_UID}`);
+    holder.kill();
+    await holder.ended;
   });
 
   test("a table of connections that is nearly full is told", async () => {
     await lab.runner.run("iptables-nft -A INPUT -m conntrack --ctstate INVALID -j DROP".split(" "));
     const [server, client] = [await lab.actor("host", 0), await lab.actor("peer", 0)];
-    await server.ask({ act: "listenPlain", address: HOST.ip, port: 7_300 });
-    await client.ask({ act: "dial", address: HOST.ip, port: 7_300, times: 20 });
+    await server.send({ act: "listenPlain", address: HOST.ip, port: 7_300 });
+    await client.send({ act: "dial", address: HOST.ip, port: 7_300, times: 20 });
     // The kernel lets only the machine's first namespace set the limit, and shows it in all: here by another file in its place.
     writeFileSync(`${scratch}/max`, "21\n");
     const script = `mount --bind ${scratch}/max /proc/sys/net/netfilter/nf_conntrack_max && exec "$@"`;

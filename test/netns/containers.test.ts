@@ -41,11 +41,11 @@ function suite(backend: Backend): void {
       lab.actor("peer", 0),
     ]);
     for (const port of [15_006, 15_007])
-      await agent.ask({ act: "listenRedirected", address: "::", port });
+      await agent.send({ act: "listenRedirected", address: "::", port });
     for (const port of [ENDPOINT, UNDECLARED])
-      await peer.ask({ act: "listenPlain", address: PEER.ip, port });
-    await container.ask({ act: "listenPlain", address: CONTAINER.ip, port: APP_PORT });
-    await peer.ask({ act: "resolver", addresses: [PEER.ip], data: ORDINARY });
+      await peer.send({ act: "listenPlain", address: PEER.ip, port });
+    await container.send({ act: "listenPlain", address: CONTAINER.ip, port: APP_PORT });
+    await peer.send({ act: "resolver", addresses: [PEER.ip], data: ORDINARY });
   });
   afterAll(() => lab.down());
 
@@ -54,12 +54,17 @@ function suite(backend: Backend): void {
     const plan = planned(backend, { containerBridges: ["bridge0"], ...more });
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
   };
-  const comesOut = async (who: Actor, address: string, port: number, at: number): Promise<void> => {
+  const expectRedirected = async (
+    client: Actor,
+    address: string,
+    port: number,
+    at: number,
+  ): Promise<void> => {
     const what = `${at} <- ${address}:${port}`;
     const count = async (): Promise<number> =>
-      (await agent.ask<Record<string, number>>({ act: "seen" }))[what] ?? 0;
+      (await agent.send<Record<string, number>>({ act: "seen" }))[what] ?? 0;
     const before = await count();
-    expect(await who.ask<unknown>({ act: "dial", address, port, times: 1 })).toEqual({
+    expect(await client.send<unknown>({ act: "dial", address, port, times: 1 })).toEqual({
       connected: 1,
     });
     expect([what, await eventually(async () => (await count()) > before, 1_000)]).toEqual([
@@ -67,40 +72,41 @@ function suite(backend: Backend): void {
       true,
     ]);
   };
-  const reaches = async (who: Actor, address: string, port: number): Promise<void> => {
+  const reaches = async (client: Actor, address: string, port: number): Promise<void> => {
     const name = `${address} ${port} ${Math.random()}`;
-    expect(await who.ask<string>({ act: "hold", name, address, port })).toBe("connected");
-    expect(await who.ask<string>({ act: "exchange", name, text: "hello" })).toBe("hello");
+    expect(await client.send<string>({ act: "hold", name, address, port })).toBe("connected");
+    expect(await client.send<string>({ act: "exchange", name, text: "hello" })).toBe("hello");
   };
 
   test("what they ask of the mesh comes out with its destination", async () => {
     await apply();
-    await comesOut(container, VIP4, 80, 15_007);
-    await comesOut(container, PEER.ip, ENDPOINT, 15_007);
-    for (const address of [GATEWAY, HOST.ip]) await comesOut(container, address, APP_PORT, 15_007);
+    await expectRedirected(container, VIP4, 80, 15_007);
+    await expectRedirected(container, PEER.ip, ENDPOINT, 15_007);
+    for (const address of [GATEWAY, HOST.ip])
+      await expectRedirected(container, address, APP_PORT, 15_007);
   });
 
   test("other machines come out where they did, also at the containers' own ports", async () => {
-    await comesOut(peer, HOST.ip, APP_PORT, 15_006);
+    await expectRedirected(peer, HOST.ip, APP_PORT, 15_006);
     await reaches(peer, CONTAINER.ip, APP_PORT);
     await reaches(container, PEER.ip, UNDECLARED);
   });
 
   test("who dials the agent's port for containers is told apart", async () => {
-    await comesOut(container, GATEWAY, 15_007, 15_007);
-    await comesOut(peer, HOST.ip, 15_007, 15_007);
+    await expectRedirected(container, GATEWAY, 15_007, 15_007);
+    await expectRedirected(peer, HOST.ip, 15_007, 15_007);
   });
 
-  const ask = (question: string): Promise<string> =>
-    container.ask({ act: "query", server: PEER.ip, question, withinMs: 500 });
+  const resolveName = (question: string): Promise<string> =>
+    container.send({ act: "query", server: PEER.ip, question, withinMs: 500 });
 
   test("they resolve mesh names and ordinary ones", async () => {
     const order = { backend: backend.backend, resolvers: [PEER.ip], vip4: VIP4, vip6: VIP6 };
-    expect(await agent.ask<unknown>({ act: "capture", ...order })).toBe("capturing");
+    expect(await agent.send<unknown>({ act: "capture", ...order })).toBe("capturing");
     // By iptables the agent cannot be asked where br_netfilter is on: after one question all go on as without a mesh.
-    if (backend.backend === "nft") expect(await ask("reviews")).toBe(VIP4);
-    else await ask("reviews");
-    expect(await ask("example.org")).toBe(ORDINARY);
+    if (backend.backend === "nft") expect(await resolveName("reviews")).toBe(VIP4);
+    else await resolveName("reviews");
+    expect(await resolveName("example.org")).toBe(ORDINARY);
   });
 
   test("behind a firewall that lets nothing of theirs in, they go on as without a mesh", async () => {
@@ -114,8 +120,8 @@ function suite(backend: Backend): void {
           ? ["nft", "flush", "set", "inet", "ironmesh", `arrives_${protocol}_ip`]
           : ["ipset", "flush", `ironmesh_arrives_${protocol}_ip`],
       );
-    const answers = [await ask("example.org"), await ask("example.org")];
-    expect(answers[1]).toBe(ORDINARY);
+    const results = [await resolveName("example.org"), await resolveName("example.org")];
+    expect(results[1]).toBe(ORDINARY);
     for (let i = 0; i < 3; i++) await reaches(container, PEER.ip, ENDPOINT);
     await firewall("delete table ip firewall");
   });

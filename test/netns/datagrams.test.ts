@@ -17,7 +17,7 @@ import {
   planned,
   RATINGS_UID,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
   VIP6,
 } from "./support/redirect-plan.ts";
@@ -49,7 +49,7 @@ function suite(backend: Backend): void {
   let agent: Actor;
   let reviews: Actor;
   let ratings: Actor;
-  let stranger: Actor;
+  let unmanaged: Actor;
   let peer: Actor;
   let before: string;
   const plan = planned(backend, {
@@ -71,20 +71,25 @@ function suite(backend: Backend): void {
     ],
     endpoints: ENDPOINTS,
   });
-  const seen = (who: Actor): Promise<Seen> => who.ask<Seen>({ act: "seen" });
-  const send = (who: Actor, address: string, port: number, by?: string): Promise<string> =>
-    who.ask<string>({ act: "datagram", address, port, text: `to ${address} ${port}`, by });
+  const seen = (actor: Actor): Promise<Seen> => actor.send<Seen>({ act: "seen" });
+  const send = (actor: Actor, address: string, port: number, by?: string): Promise<string> =>
+    actor.send<string>({ act: "datagram", address, port, text: `to ${address} ${port}`, by });
   /** Comes out at that listener of the agent's, which echoes as if it were who was asked. */
-  const comesOutAt = async (listener: number, who: Actor, address: string, port: number) => {
+  const expectRedirectedTo = async (
+    listener: number,
+    actor: Actor,
+    address: string,
+    port: number,
+  ) => {
     const what = `udp ${listener} <- ${address}:${port}`;
     const was = (await seen(agent))[what] ?? 0;
-    expect(await send(who, address, port)).toBe(`to ${address} ${port}`);
+    expect(await send(actor, address, port)).toBe(`to ${address} ${port}`);
     expect({ [what]: (await seen(agent))[what] }).toEqual({ [what]: was + 1 });
   };
   const agentListens = async (): Promise<void> => {
     for (const address of ["127.0.0.1", "::1"])
       for (const port of [15_001, 15_006, 15_101, 15_102])
-        expect(await agent.ask<string>({ act: "listenDatagrams", address, port })).toBe(
+        expect(await agent.send<string>({ act: "listenDatagrams", address, port })).toBe(
           "listening",
         );
   };
@@ -98,23 +103,23 @@ function suite(backend: Backend): void {
 
   beforeAll(async () => {
     lab = await Lab.up();
-    if (backend.variant === "legacy") await lab.lookAtLegacyTables();
-    [agent, reviews, ratings, stranger, peer] = await Promise.all([
+    if (backend.variant === "legacy") await lab.createLegacyTables();
+    [agent, reviews, ratings, unmanaged, peer] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
       lab.actor("host", RATINGS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
-    for (const [who, port] of [
+    for (const [actor, port] of [
       [reviews, APP],
-      [stranger, UNDECLARED],
+      [unmanaged, UNDECLARED],
       [peer, APP],
       [peer, UNDECLARED],
     ] as const)
-      expect(await who.ask<string>({ act: "echoDatagrams", port })).toBe("listening");
+      expect(await actor.send<string>({ act: "echoDatagrams", port })).toBe("listening");
     for (const address of ["127.0.0.1", "::1"])
-      expect(await reviews.ask<string>({ act: "echoDatagrams", port: HIDDEN, address })).toBe(
+      expect(await reviews.send<string>({ act: "echoDatagrams", port: HIDDEN, address })).toBe(
         "listening",
       );
     // A host that routes has the anycast address of each of its networks.
@@ -136,10 +141,10 @@ function suite(backend: Backend): void {
   });
 
   test("a datagram to a declared port comes out at its sender's listener, with its destination, and is answered from there", async () => {
-    for (const [listener, who] of [
+    for (const [listener, actor] of [
       [15_101, reviews],
       [15_102, ratings],
-      [15_001, stranger],
+      [15_001, unmanaged],
     ] as const)
       for (const [address, port] of [
         [VIP4, SYSLOG],
@@ -147,7 +152,7 @@ function suite(backend: Backend): void {
         [PEER.ip, APP],
         [PEER.ip6, APP],
       ] as const)
-        await comesOutAt(listener, who, address, port);
+        await expectRedirectedTo(listener, actor, address, port);
     expect((await seen(peer))[`udp ${APP}`]).toBeUndefined();
   });
 
@@ -159,7 +164,7 @@ function suite(backend: Backend): void {
     ] as const) {
       const what = `udp 15101 <- ${address}:${port}`;
       const was = (await seen(agent))[what] ?? 0;
-      expect(await reviews.ask<string>({ act: "bound", address, port, text: "to" })).toBe("to");
+      expect(await reviews.send<string>({ act: "bound", address, port, text: "to" })).toBe("to");
       expect({ [what]: (await seen(agent))[what] }).toEqual({ [what]: was + 1 });
     }
     expect((await seen(peer))[`udp ${APP}`]).toBeUndefined();
@@ -191,7 +196,7 @@ function suite(backend: Backend): void {
 
   test("a workload's own port is reached through the agent by every local program, and by the agent itself", async () => {
     for (const address of ["127.0.0.1", "::1", HOST.ip, HOST.ip6])
-      await comesOutAt(15_001, stranger, address, APP);
+      await expectRedirectedTo(15_001, unmanaged, address, APP);
     expect((await seen(reviews))[`udp ${APP}`]).toBeUndefined();
     expect(await send(agent, HOST.ip, APP)).toBe(`to ${HOST.ip} ${APP}`);
     expect((await seen(reviews))[`udp ${APP}`]).toBe(1);
@@ -213,21 +218,21 @@ function suite(backend: Backend): void {
   test("a caller for whom the app has a connected socket comes out at the agent all the same", async () => {
     // iptables' TPROXY drops such datagrams. The guard helps it with other hosts', and those of this host stay lost.
     const isNft = backend.backend === "nft";
-    for (const [listener, who, port, from, address] of [
+    for (const [listener, actor, port, from, address] of [
       [15_006, peer, APP, PEER.ip, HOST.ip],
       [15_006, peer, APP, PEER.ip6, HOST.ip6],
-      [15_001, stranger, UNDECLARED, HOST.ip, HOST.ip],
-      [15_001, stranger, UNDECLARED, HOST.ip6, HOST.ip6],
+      [15_001, unmanaged, UNDECLARED, HOST.ip, HOST.ip],
+      [15_001, unmanaged, UNDECLARED, HOST.ip6, HOST.ip6],
     ] as const) {
       const session = { act: "openSession", address, port: HIDDEN, to: from, toPort: port };
-      expect(await reviews.ask<string>(session)).toBe("connected");
+      expect(await reviews.send<string>(session)).toBe("connected");
       const what = `udp ${listener} <- ${address}:${HIDDEN}`;
-      const isCarried = isNft || who === peer;
+      const isCarried = isNft || actor === peer;
       const was = (await seen(agent))[what] ?? 0;
-      const answer = await send(who, address, HIDDEN, `udp ${port}`);
-      expect([from, answer]).toEqual([from, isCarried ? `to ${address} ${HIDDEN}` : "silence"]);
+      const reply = await send(actor, address, HIDDEN, `udp ${port}`);
+      expect([from, reply]).toEqual([from, isCarried ? `to ${address} ${HIDDEN}` : "silence"]);
       expect((await seen(agent))[what] ?? 0).toBe(was + (isCarried ? 1 : 0));
-      expect(await reviews.ask<string>({ act: "endSession", address })).toBe("ended, 0 heard");
+      expect(await reviews.send<string>({ act: "endSession", address })).toBe("ended, 0 heard");
     }
   });
 
@@ -244,53 +249,53 @@ function suite(backend: Backend): void {
     ] as const) {
       const seenAs = from.includes(":") ? from : `::ffff:${from}`;
       const call = { act: "callApp", from };
-      expect([from, address, await agent.ask<string>({ ...call, address, port: APP })]).toEqual([
+      expect([from, address, await agent.send<string>({ ...call, address, port: APP })]).toEqual([
         from,
         address,
         seenAs,
       ]);
       if (address === HOST.ip || address === HOST.ip6) continue;
       const hidden = { ...call, address, port: HIDDEN };
-      expect([from, address, await agent.ask<string>(hidden)]).toEqual([from, address, from]);
+      expect([from, address, await agent.send<string>(hidden)]).toEqual([from, address, from]);
     }
     const call = { act: "callApp", address: HOST.ip6, port: APP };
-    expect(await agent.ask<string>({ ...call, from: "fe80::1" })).toBe(RESERVED_CALLER.ip6);
-    expect(await agent.ask<string>({ ...call, from: PEER.ip6, port: 9 })).toBe("refused");
+    expect(await agent.send<string>({ ...call, from: "fe80::1" })).toBe(RESERVED_CALLER.ip6);
+    expect(await agent.send<string>({ ...call, from: PEER.ip6, port: 9 })).toBe("refused");
     await lab.masquerade("delete", PEER.ip, by);
   });
 
   test("what is sent to everybody on a network, or to any host of it, reaches no workload past the agent", async () => {
-    const heard = async (): Promise<number> => (await seen(reviews))[`udp ${APP}`] ?? 0;
-    const was = await heard();
-    for (const [who, address] of [
-      [stranger, "127.255.255.255"],
-      [stranger, "10.77.1.255"],
-      [stranger, "ff02::1%eth0"],
-      [stranger, "fd77:1::"],
+    const receivedByApp = async (): Promise<number> => (await seen(reviews))[`udp ${APP}`] ?? 0;
+    const was = await receivedByApp();
+    for (const [actor, address] of [
+      [unmanaged, "127.255.255.255"],
+      [unmanaged, "10.77.1.255"],
+      [unmanaged, "ff02::1%eth0"],
+      [unmanaged, "fd77:1::"],
       [peer, "10.77.1.255"],
       [peer, "ff02::1%eth0"],
       [peer, "fd77:1::"],
     ] as const) {
-      await who.ask<string>({ act: "shout", address, port: APP, text: address });
+      await actor.send<string>({ act: "shout", address, port: APP, text: address });
       // Behind it, so it has been there if this is.
       expect(await send(agent, HOST.ip, APP)).toBe(`to ${HOST.ip} ${APP}`);
     }
-    expect(await heard()).toBe(was + 7);
+    expect(await receivedByApp()).toBe(was + 7);
     const undeclared = { act: "shout", address: "127.255.255.255", port: UNDECLARED, text: "all" };
-    const others = (await seen(stranger))[`udp ${UNDECLARED}`] ?? 0;
-    expect(await peer.ask<string>({ ...undeclared, address: "10.77.1.255" })).toBe("sent");
-    expect(await reviews.ask<string>(undeclared)).toBe("sent");
+    const others = (await seen(unmanaged))[`udp ${UNDECLARED}`] ?? 0;
+    expect(await peer.send<string>({ ...undeclared, address: "10.77.1.255" })).toBe("sent");
+    expect(await reviews.send<string>(undeclared)).toBe("sent");
     expect(await send(agent, HOST.ip, UNDECLARED)).toBe(`to ${HOST.ip} ${UNDECLARED}`);
-    expect((await seen(stranger))[`udp ${UNDECLARED}`]).toBe(others + 3);
+    expect((await seen(unmanaged))[`udp ${UNDECLARED}`]).toBe(others + 3);
   });
 
   test("undeclared UDP never meets it, in either direction", async () => {
     const was = await seen(agent);
     for (const address of [PEER.ip, PEER.ip6])
-      expect(await send(stranger, address, UNDECLARED)).toBe(`to ${address} ${UNDECLARED}`);
+      expect(await send(unmanaged, address, UNDECLARED)).toBe(`to ${address} ${UNDECLARED}`);
     for (const address of [HOST.ip, HOST.ip6])
       expect(await send(peer, address, UNDECLARED)).toBe(`to ${address} ${UNDECLARED}`);
-    expect(await send(stranger, VIP4, 515)).toBe("ECONNREFUSED");
+    expect(await send(unmanaged, VIP4, 515)).toBe("ECONNREFUSED");
     expect(await seen(agent)).toEqual(was);
   });
 
@@ -298,7 +303,7 @@ function suite(backend: Backend): void {
     const one: readonly AddressPort[] = [[PEER.ip, UNDECLARED, "udp"]];
     const change = { add: one, remove: [] };
     expect((await updateEndpoints(backend.backend, change, lab.runner)).ok).toBe(true);
-    await comesOutAt(15_101, reviews, PEER.ip, UNDECLARED);
+    await expectRedirectedTo(15_101, reviews, PEER.ip, UNDECLARED);
     const back = { add: [], remove: one };
     expect((await updateEndpoints(backend.backend, back, lab.runner)).ok).toBe(true);
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
@@ -309,50 +314,52 @@ function suite(backend: Backend): void {
 
   test("with the redirect's rules emptied, the guard lets no declared datagram pass", async () => {
     await emptyRedirect();
-    const everybody = () => Promise.all([agent, stranger, peer, reviews].map(seen));
-    const was = await everybody();
-    for (const [who, address, port] of [
+    const allCounts = () => Promise.all([agent, unmanaged, peer, reviews].map(seen));
+    const was = await allCounts();
+    for (const [actor, address, port] of [
       [reviews, VIP4, SYSLOG],
-      [stranger, PEER.ip, APP],
-      [stranger, PEER.ip6, APP],
-      [stranger, "127.0.0.1", APP],
-      [stranger, HOST.ip6, APP],
+      [unmanaged, PEER.ip, APP],
+      [unmanaged, PEER.ip6, APP],
+      [unmanaged, "127.0.0.1", APP],
+      [unmanaged, HOST.ip6, APP],
       [peer, HOST.ip, APP],
       [peer, HOST.ip6, APP],
     ] as const)
-      expect([address, await send(who, address, port)]).toEqual([
+      expect([address, await send(actor, address, port)]).toEqual([
         address,
         expect.not.stringContaining("to "),
       ]);
     // Every user may run tools that set marks: also those that names and redirected datagrams carry.
-    const tool = await lab.actor("host", STRANGER_UID, "+net_raw");
+    const tool = await lab.actor("host", UNMANAGED_UID, "+net_raw");
     for (const mark of [DNS_MARK, UDP_MARK + 15_101])
       for (const address of ["127.0.0.1", "::1", HOST.ip])
-        expect(await tool.ask<string>({ act: "sendMarked", address, port: APP, mark })).toBe(
+        expect(await tool.send<string>({ act: "sendMarked", address, port: APP, mark })).toBe(
           "marked",
         );
     await Bun.sleep(100);
-    expect(await everybody()).toEqual(was);
+    expect(await allCounts()).toEqual(was);
     expect(await send(agent, HOST.ip, APP)).toBe(`to ${HOST.ip} ${APP}`);
     expect(await send(peer, HOST.ip, UNDECLARED)).toBe(`to ${HOST.ip} ${UNDECLARED}`);
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
-    await comesOutAt(15_001, stranger, PEER.ip, APP);
+    await expectRedirectedTo(15_001, unmanaged, PEER.ip, APP);
   });
 
   test("with the redirect's rules emptied and the guard's holder dead, no app's answer to a caller leaves the host", async () => {
     const ofPeer = hostRunner(["ip", "netns", "exec", lab.peer]);
     const count = `table inet probe { chain in { type filter hook prerouting priority -300; udp sport ${APP} counter; }; }`;
     expect((await ofPeer.run(["nft", count])).code).toBe(0);
-    for (const pid of await lab.holders()) process.kill(pid, "SIGKILL");
-    await lab.holdersEnded();
+    for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
+    await lab.untilGuardExited();
     await emptyRedirect();
     for (const [from, address] of [
       [PEER.ip, HOST.ip],
       [PEER.ip6, HOST.ip6],
     ] as const) {
-      const asked = (await seen(reviews))[`udp ${APP}`] ?? 0;
-      expect(await agent.ask<string>({ act: "callApp", address, port: APP, from })).toBe("silence");
-      expect((await seen(reviews))[`udp ${APP}`]).toBe(asked + 1);
+      const countBefore = (await seen(reviews))[`udp ${APP}`] ?? 0;
+      expect(await agent.send<string>({ act: "callApp", address, port: APP, from })).toBe(
+        "silence",
+      );
+      expect((await seen(reviews))[`udp ${APP}`]).toBe(countBefore + 1);
     }
     expect((await ofPeer.run(["nft", "list", "table", "inet", "probe"])).stdout).toContain(
       "packets 0 ",
@@ -375,17 +382,17 @@ function suite(backend: Backend): void {
     }
     await lab.publish(APP, by, "udp");
     await lab.publish(UNDECLARED + 1, by, "udp");
-    expect(await app.ask<string>({ act: "echoDatagrams", port: 80 })).toBe("listening");
+    expect(await app.send<string>({ act: "echoDatagrams", port: 80 })).toBe("listening");
     await emptyRedirect();
-    for (const who of [peer, stranger])
-      expect(await send(who, HOST.ip, APP)).toEqual(expect.not.stringContaining("to "));
+    for (const actor of [peer, unmanaged])
+      expect(await send(actor, HOST.ip, APP)).toEqual(expect.not.stringContaining("to "));
     expect(await seen(app)).toEqual({});
-    for (const [who, port] of [
+    for (const [actor, port] of [
       [agent, APP],
       [peer, UNDECLARED + 1],
-      [stranger, UNDECLARED + 1],
+      [unmanaged, UNDECLARED + 1],
     ] as const)
-      expect(await send(who, HOST.ip, port)).toBe(`to ${HOST.ip} ${port}`);
+      expect(await send(actor, HOST.ip, port)).toBe(`to ${HOST.ip} ${port}`);
     if (by === "nft") await lab.runner.run("nft delete table ip containers".split(" "));
     else await lab.runner.run([by, "-t", "nat", "-F"]);
     await lab.runner.run("ip link del cable".split(" "));
@@ -397,24 +404,24 @@ function suite(backend: Backend): void {
   test("with the agent gone, declared datagrams are lost: no other user's socket on its port gets them, and no peer", async () => {
     agent.kill();
     await agent.ended;
-    expect(await stranger.ask<string>({ act: "echoDatagrams", port: 15_101 })).toBe("listening");
-    const everybody = () => Promise.all([stranger, peer, reviews].map(seen));
-    const was = await everybody();
-    for (const [who, address, port] of [
+    expect(await unmanaged.send<string>({ act: "echoDatagrams", port: 15_101 })).toBe("listening");
+    const allCounts = () => Promise.all([unmanaged, peer, reviews].map(seen));
+    const was = await allCounts();
+    for (const [actor, address, port] of [
       [reviews, VIP4, SYSLOG],
       [reviews, VIP6, SYSLOG],
-      [stranger, PEER.ip, APP],
-      [stranger, PEER.ip6, APP],
+      [unmanaged, PEER.ip, APP],
+      [unmanaged, PEER.ip6, APP],
       [peer, HOST.ip, APP],
       [peer, HOST.ip6, APP],
     ] as const)
-      expect([address, await send(who, address, port)]).toEqual([address, "silence"]);
-    expect(await everybody()).toEqual(was);
+      expect([address, await send(actor, address, port)]).toEqual([address, "silence"]);
+    expect(await allCounts()).toEqual(was);
   });
 
   test("removing leaves the host as it was", async () => {
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
     expect(await lab.dump()).toBe(before);
-    expect(await send(stranger, PEER.ip, APP)).toBe(`to ${PEER.ip} ${APP}`);
+    expect(await send(unmanaged, PEER.ip, APP)).toBe(`to ${PEER.ip} ${APP}`);
   });
 }

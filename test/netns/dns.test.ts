@@ -8,7 +8,7 @@ import {
   BACKENDS_TRIED,
   type Backend,
   planned,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
   VIP6,
 } from "./support/redirect-plan.ts";
@@ -29,8 +29,8 @@ function suite(backend: Backend): void {
   let world: Actor;
   let before: string;
   const plan = planned(backend, { resolvers: RESOLVERS });
-  const ask = (order: Record<string, unknown>): Promise<string> =>
-    app.ask<string>({ act: "query", ...order });
+  const query = (order: Record<string, unknown>): Promise<string> =>
+    app.send<string>({ act: "query", ...order });
   const startAgent = async (): Promise<void> => {
     agent = await lab.actor("host", AGENT_UID);
     const order = {
@@ -40,18 +40,18 @@ function suite(backend: Backend): void {
       vip4: VIP4,
       vip6: VIP6,
     };
-    expect(await agent.ask<unknown>(order)).toBe("capturing");
+    expect(await agent.send<unknown>(order)).toBe("capturing");
   };
   const meshNamesWork = (): Promise<boolean> =>
-    eventually(async () => (await ask({ server: PEER.ip, question: "reviews" })) === VIP4, 2_000);
+    eventually(async () => (await query({ server: PEER.ip, question: "reviews" })) === VIP4, 2_000);
 
   beforeAll(async () => {
     lab = await Lab.up();
-    if (backend.variant === "legacy") await lab.lookAtLegacyTables();
-    [app, world] = await Promise.all([lab.actor("host", STRANGER_UID), lab.actor("peer", 0)]);
-    await world.ask({ act: "resolver", addresses: [PEER.ip, PEER.ip6], data: ORDINARY });
+    if (backend.variant === "legacy") await lab.createLegacyTables();
+    [app, world] = await Promise.all([lab.actor("host", UNMANAGED_UID), lab.actor("peer", 0)]);
+    await world.send({ act: "resolver", addresses: [PEER.ip, PEER.ip6], data: ORDINARY });
     const forwarder = await lab.actor("host", 0);
-    await forwarder.ask({ act: "resolver", addresses: LOCAL, data: ORDINARY });
+    await forwarder.send({ act: "resolver", addresses: LOCAL, data: ORDINARY });
     before = await lab.dump();
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
     expect((await applyGuard(plan, lab.guard, lab.runner)).ok).toBe(true);
@@ -61,21 +61,21 @@ function suite(backend: Backend): void {
 
   test("mesh names resolve whichever resolver is asked, over UDP and TCP, IPv4 and IPv6, letter for letter", async () => {
     for (const server of RESOLVERS) {
-      expect(await ask({ server, question: "reviews" })).toBe(VIP4);
-      expect(await ask({ server, question: "rEvIeWs" })).toBe(VIP4);
-      expect(await ask({ server, question: "reviews", type: "AAAA" })).toBe(VIP6);
-      expect(await app.ask<string>({ act: "queryTcp", server, question: "reviews" })).toBe(VIP4);
+      expect(await query({ server, question: "reviews" })).toBe(VIP4);
+      expect(await query({ server, question: "rEvIeWs" })).toBe(VIP4);
+      expect(await query({ server, question: "reviews", type: "AAAA" })).toBe(VIP6);
+      expect(await app.send<string>({ act: "queryTcp", server, question: "reviews" })).toBe(VIP4);
     }
-    const asked = await world.ask<Record<string, number>>({ act: "seen" });
+    const queries = await world.send<Record<string, number>>({ act: "seen" });
     const ofTheMesh = (seen: Record<string, number>): [string, number][] =>
       Object.entries(seen).filter(([what]) => what.toLowerCase().includes("reviews"));
-    expect(ofTheMesh(asked)).toEqual([]); // from the first question on: the agent said that it captures
+    expect(ofTheMesh(queries)).toEqual([]); // from the first question on: the agent said that it captures
   });
 
   test("ordinary names come from the resolver that was asked, over UDP and TCP", async () => {
     for (const server of RESOLVERS) {
-      expect(await ask({ server, question: "example.org" })).toBe(ORDINARY);
-      expect(await app.ask<string>({ act: "queryTcp", server, question: "tcp.example.org" })).toBe(
+      expect(await query({ server, question: "example.org" })).toBe(ORDINARY);
+      expect(await app.send<string>({ act: "queryTcp", server, question: "tcp.example.org" })).toBe(
         ORDINARY,
       );
     }
@@ -83,10 +83,10 @@ function suite(backend: Backend): void {
 
   test("when the agent is killed ordinary names resolve again within 2 s, and mesh names once it is back, also on a socket in use throughout", async () => {
     for (const [i, server] of RESOLVERS.entries()) {
-      expect(await ask({ socket: `old${i}`, server, question: "before.example.org" })).toBe(
+      expect(await query({ socket: `old${i}`, server, question: "before.example.org" })).toBe(
         ORDINARY,
       );
-      expect(await ask({ socket: `old${i}`, server, question: "reviews" })).toBe(VIP4);
+      expect(await query({ socket: `old${i}`, server, question: "reviews" })).toBe(VIP4);
     }
     agent.kill();
     await agent.ended;
@@ -96,7 +96,7 @@ function suite(backend: Backend): void {
         [{ socket: `old${i}` }, {}].map((socket) =>
           eventually(
             async () =>
-              (await ask({ ...socket, server, question: "after.example.org", withinMs: 200 })) ===
+              (await query({ ...socket, server, question: "after.example.org", withinMs: 200 })) ===
               ORDINARY,
             2_000,
           ),
@@ -106,7 +106,7 @@ function suite(backend: Backend): void {
     expect(outcomes).toEqual(outcomes.map(() => true));
     expect(performance.now() - diedMs).toBeLessThan(2_000);
     expect(
-      await app.ask<string>({ act: "queryTcp", server: PEER.ip, question: "t.example.org" }),
+      await app.send<string>({ act: "queryTcp", server: PEER.ip, question: "t.example.org" }),
     ).toBe(ORDINARY);
 
     await startAgent();
@@ -114,7 +114,7 @@ function suite(backend: Backend): void {
     for (const [i, server] of RESOLVERS.entries()) {
       expect(
         await eventually(
-          async () => (await ask({ socket: `old${i}`, server, question: "reviews" })) === VIP4,
+          async () => (await query({ socket: `old${i}`, server, question: "reviews" })) === VIP4,
           2_000,
         ),
       ).toBe(true);
@@ -122,27 +122,27 @@ function suite(backend: Backend): void {
   });
 
   test("a resolver on the host answers other hosts as before", async () => {
-    const asked = { act: "query", server: HOST.ip, question: "reviews" };
-    expect(await world.ask<string>(asked)).toBe(ORDINARY);
-    expect(await world.ask<string>({ ...asked, act: "queryTcp" })).toBe(ORDINARY);
+    const queries = { act: "query", server: HOST.ip, question: "reviews" };
+    expect(await world.send<string>(queries)).toBe(ORDINARY);
+    expect(await world.send<string>({ ...queries, act: "queryTcp" })).toBe(ORDINARY);
   });
 
   test("a change of rules leaves names captured, from the first question on", async () => {
     const changed = planned(backend, { resolvers: RESOLVERS, workloads: [] });
-    const answers: string[] = [];
+    const results: string[] = [];
     for (let i = 0; i < 10; i++) {
       const applied = await applyRedirect(i % 2 === 0 ? changed : plan, lab.runner);
       expect(applied).toEqual({ ok: true, value: { changed: true } });
-      answers.push(await ask({ server: PEER.ip, question: "reviews" }));
+      results.push(await query({ server: PEER.ip, question: "reviews" }));
     }
-    expect(answers).toEqual(Array.from(answers, () => VIP4));
+    expect(results).toEqual(Array.from(results, () => VIP4));
   });
 
   test("names stay captured while the thread that renews the lease is blocked for longer than the lease", async () => {
-    const stalled = agent.ask<string>({ act: "stall", forMs: 2_300 });
+    const stalled = agent.send<string>({ act: "stall", forMs: 2_300 });
     await new Promise((resolve) => setTimeout(resolve, 2_000));
     // The blocked thread answers afterwards. Without the capture, the resolver would answer at once.
-    expect(await ask({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
+    expect(await query({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
     expect(await stalled).toBe("timed-out");
   });
 
@@ -160,7 +160,7 @@ function suite(backend: Backend): void {
         "flush set inet blocklist addresses",
         `add element inet blocklist addresses { ${addresses.join()} }`,
       ];
-      const longest = agent.ask<number>({ act: "longestPause", forMs: 4_000 });
+      const longest = agent.send<number>({ act: "longestPause", forMs: 4_000 });
       for (let i = 0; i < 2; i++)
         expect((await lab.runner.run(["nft", "-f", "-"], lines.join("\n"))).code).toBe(0);
       await lab.runner.run(["nft", "delete", "table", "inet", "blocklist"]);
@@ -170,11 +170,11 @@ function suite(backend: Backend): void {
   test("capture lives while the agent does, and removing it leaves the host as it was", async () => {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     for (let i = 0; i < 8; i++) {
-      expect(await ask({ server: PEER.ip, question: "reviews" })).toBe(VIP4);
+      expect(await query({ server: PEER.ip, question: "reviews" })).toBe(VIP4);
       await new Promise((resolve) => setTimeout(resolve, 150)); // past the lease's second, on the kernel's own clock
     }
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
-    expect(await ask({ server: PEER.ip, question: "example.org" })).toBe(ORDINARY);
+    expect(await query({ server: PEER.ip, question: "example.org" })).toBe(ORDINARY);
     expect(await lab.dump()).toBe(before);
   });
 }

@@ -1,7 +1,7 @@
 // Firewalls as administrators write them: they speak of the services' ports and know nothing of the agent's.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
-import { withinAbilities } from "../../agent/redirect/guard/guard.ts";
+import { restrictToSupported } from "../../agent/redirect/guard/guard.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
@@ -10,7 +10,7 @@ import {
   inputFor,
   planned,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
 } from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
@@ -81,24 +81,27 @@ describe.skipIf(!canRun("firewalls"))("a host's own firewall", () => {
 
 function suite(backend: Backend): void {
   let lab: Lab;
-  let [agent, reviews, stranger, peer]: Actor[] = [];
+  let [agent, reviews, unmanaged, peer]: Actor[] = [];
   const ends = [PEER_PORT, CLOSED_PORT].flatMap((port) => [
     [PEER.ip, port] as const,
     [PEER.ip6, port] as const,
   ]);
   const plan = planned(backend, { endpoints: ends, containerBridges: ["bridge"] });
-  const dial = (who: Actor | undefined, address: string, port: number): Promise<Seen> | undefined =>
-    who?.ask({ act: "dial", address, port, times: 1 });
+  const dial = (
+    actor: Actor | undefined,
+    address: string,
+    port: number,
+  ): Promise<Seen> | undefined => actor?.send({ act: "dial", address, port, times: 1 });
   const expectAsWritten = async (): Promise<void> => {
     for (const address of [HOST.ip, HOST.ip6])
       expect([address, await dial(peer, address, APP_PORT)]).toEqual([address, { connected: 1 }]);
     expect(await dial(peer, SECOND_IP, APP_PORT)).toEqual({ ECONNREFUSED: 1 });
     for (const address of [PEER.ip, PEER.ip6]) {
-      expect([address, await dial(stranger, address, PEER_PORT)]).toEqual([
+      expect([address, await dial(unmanaged, address, PEER_PORT)]).toEqual([
         address,
         { connected: 1 },
       ]);
-      expect(await dial(stranger, address, CLOSED_PORT)).toEqual({ ECONNREFUSED: 1 });
+      expect(await dial(unmanaged, address, CLOSED_PORT)).toEqual({ ECONNREFUSED: 1 });
     }
   };
 
@@ -106,17 +109,17 @@ function suite(backend: Backend): void {
     lab = await Lab.up();
     // br_netfilter begins with the first bridge, and must stand before the redirect.
     await lab.runner.run(["ip", "link", "add", "br0", "type", "bridge"]);
-    if (backend.variant === "legacy") await lab.lookAtLegacyTables();
-    [agent, reviews, stranger, peer] = await Promise.all([
+    if (backend.variant === "legacy") await lab.createLegacyTables();
+    [agent, reviews, unmanaged, peer] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
-    await reviews?.ask({ act: "listenPlain", address: "::", port: APP_PORT });
+    await reviews?.send({ act: "listenPlain", address: "::", port: APP_PORT });
     for (const [, port] of ends)
       if (port === PEER_PORT)
-        await peer?.ask({ act: "listenPlain", address: "::", port }).catch(() => {});
+        await peer?.send({ act: "listenPlain", address: "::", port }).catch(() => {});
     await lab.runner.run(["ip", "addr", "add", `${SECOND_IP}/24`, "dev", "eth0"]);
     const made = await lab.runner.run(["nft", "-f", "-"], FIREWALL);
     expect(made.stderr).toBe("");
@@ -126,53 +129,56 @@ function suite(backend: Backend): void {
   test("judges redirected connections by where they were going", async () => {
     await expectAsWritten();
     for (const address of ["127.0.0.1", "::1"])
-      await agent?.ask({ act: "listenRedirected", address, port: 15_001 });
-    await agent?.ask({ act: "listenRedirected", address: "::", port: 15_006, asIs: true });
+      await agent?.send({ act: "listenRedirected", address, port: 15_001 });
+    await agent?.send({ act: "listenRedirected", address: "::", port: 15_006, asIs: true });
     const applied = await applyGuarded(plan, undefined, lab.guard, lab.runner);
     expect(applied.ok ? "" : applied.error).toBe("");
     await expectAsWritten();
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
-    const seen = await agent?.ask<Seen>({ act: "seen" });
+    const seen = await agent?.send<Seen>({ act: "seen" });
     expect(Object.values(seen ?? {}).reduce((sum, n) => sum + n, 0)).toBeGreaterThanOrEqual(4);
   });
 
   test("closes a port also where it admits all that is redirected", async () => {
-    const run = async (...words: string[]): Promise<void> => {
-      expect((await lab.runner.run(words)).stderr).toBe("");
+    const run = async (...args: string[]): Promise<void> => {
+      expect((await lab.runner.run(args)).stderr).toBe("");
     };
     await run("nft", "delete", "table", "inet", "company");
     expect((await lab.runner.run(["nft", "-f", "-"], FIREWALLD)).stderr).toBe("");
     const [reviews] = inputFor(backend).workloads;
     const workloads = reviews ? [{ ...reviews, appPorts: [APP_PORT, OPEN_PORT] }] : [];
     const taken = [[SECOND_IP, OPEN_PORT] as const];
-    const { input } = await withinAbilities(inputFor(backend, { workloads, taken }), lab.runner);
-    const asking = planned(backend, input);
-    const applied = await applyGuarded(asking, undefined, lab.guard, lab.runner);
+    const { input } = await restrictToSupported(
+      inputFor(backend, { workloads, portConflicts: taken }),
+      lab.runner,
+    );
+    const checkingPlan = planned(backend, input);
+    const applied = await applyGuarded(checkingPlan, undefined, lab.guard, lab.runner);
     expect(applied.ok ? "" : applied.error).toBe("");
-    await stranger?.ask({ act: "listenPlain", address: SECOND_IP, port: OPEN_PORT });
+    await unmanaged?.send({ act: "listenPlain", address: SECOND_IP, port: OPEN_PORT });
     expect(await dial(peer, SECOND_IP, OPEN_PORT)).toEqual({ connected: 1 });
-    expect((await stranger?.ask<Seen>({ act: "seen" }))?.[`accepted ${OPEN_PORT}`]).toBe(1);
+    expect((await unmanaged?.send<Seen>({ act: "seen" }))?.[`accepted ${OPEN_PORT}`]).toBe(1);
     const times = 60; // 25 at once
     for (const address of [HOST.ip, HOST.ip6]) {
-      const before = (await agent?.ask<Seen>({ act: "seen" })) ?? {};
-      expect(await peer?.ask({ act: "dial", address, port: OPEN_PORT, times })).toEqual({
+      const before = (await agent?.send<Seen>({ act: "seen" })) ?? {};
+      expect(await peer?.send({ act: "dial", address, port: OPEN_PORT, times })).toEqual({
         connected: times,
       });
-      const after = (await agent?.ask<Seen>({ act: "seen" })) ?? {};
-      const came = (how: string): number => {
+      const after = (await agent?.send<Seen>({ act: "seen" })) ?? {};
+      const arrivals = (how: string): number => {
         const what = `15006 <- ${how}${address}:${OPEN_PORT}`;
         return (after[what] ?? 0) - (before[what] ?? 0);
       };
       // The first, and perhaps some that came before it had passed.
-      expect(came("own ")).toBeGreaterThan(0);
-      expect(came("own ") + came("")).toBe(times);
-      expect(came("")).toBeGreaterThan(times / 2);
+      expect(arrivals("own ")).toBeGreaterThan(0);
+      expect(arrivals("own ") + arrivals("")).toBe(times);
+      expect(arrivals("")).toBeGreaterThan(times / 2);
       // The kernel sends few ICMP messages a second, so the caller may hear nothing.
       expect(Object.keys((await dial(peer, address, APP_PORT)) ?? {})).not.toEqual(["connected"]);
     }
     const { stdout } = await lab.runner.run(["nft", "list", "table", "inet", "firewalld"]);
     expect(Number(/counter packets (\d+)/.exec(stdout)?.[1])).toBeGreaterThanOrEqual(2);
-    expect(await guardedStatus(asking, lab.runner)).toEqual({ ok: true, value: [] });
+    expect(await guardedStatus(checkingPlan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
   test("judges what comes by a bridge, too", async () => {
@@ -186,9 +192,9 @@ function suite(backend: Backend): void {
     ])
       expect((await lab.runner.run(["ip", ...command.split(" ")])).stderr).toBe("");
     // Until neighbours have found each other by IPv6.
-    const isHeard = async (): Promise<boolean> =>
+    const isReachable = async (): Promise<boolean> =>
       (await dial(peer, "fd77:1::8", CLOSED_PORT))?.["timeout"] === undefined;
-    expect(await eventually(isHeard, 5_000)).toBe(true);
+    expect(await eventually(isReachable, 5_000)).toBe(true);
     // Nobody was let in at these addresses before.
     for (const address of ["10.77.1.8", "fd77:1::8"]) {
       expect([address, await dial(peer, address, OPEN_PORT)]).toEqual([address, { connected: 1 }]);
@@ -199,7 +205,7 @@ function suite(backend: Backend): void {
   test("lets containers through to the mesh where it admits the agent's port for them", async () => {
     await lab.connectContainer();
     const container = await lab.actor("container", 0);
-    await agent?.ask({ act: "listenRedirected", address: "::", port: 15_007 });
+    await agent?.send({ act: "listenRedirected", address: "::", port: 15_007 });
     await lab.runner.run(["nft", "delete", "table", "inet", "firewalld"]);
     expect((await lab.runner.run(["nft", "-f", "-"], UFW)).stderr).toBe("");
     const containers = planned(backend, { endpoints: ends, containerBridges: ["cable"] });
@@ -210,7 +216,7 @@ function suite(backend: Backend): void {
       [HOST.ip, APP_PORT],
     ] as const) {
       expect([address, await dial(container, address, port)]).toEqual([address, { connected: 1 }]);
-      const seen = await agent?.ask<Seen>({ act: "seen" });
+      const seen = await agent?.send<Seen>({ act: "seen" });
       expect(seen?.[`15007 <- ${address}:${port}`]).toBe(1);
     }
   });
@@ -221,12 +227,12 @@ function suite(backend: Backend): void {
     expect((await lab.runner.run(["nft", "-f", "-"], UNTRACKED)).stderr).toBe("");
     for (const address of [HOST.ip, HOST.ip6]) {
       const own = `15006 <- own ${address}:${APP_PORT}`;
-      const before = (await agent?.ask<Seen>({ act: "seen" }))?.[own] ?? 0;
+      const before = (await agent?.send<Seen>({ act: "seen" }))?.[own] ?? 0;
       expect([address, await dial(peer, address, APP_PORT)]).toEqual([address, { connected: 1 }]);
-      expect((await agent?.ask<Seen>({ act: "seen" }))?.[own]).toBe(before + 1);
+      expect((await agent?.send<Seen>({ act: "seen" }))?.[own]).toBe(before + 1);
       const call = { act: "callAppByTcp", address, port: APP_PORT };
       const from = address.includes(":") ? "2001:db8:7::7" : "203.0.113.7";
-      expect([address, await agent?.ask<string>({ ...call, from })]).toEqual([address, "who"]);
+      expect([address, await agent?.send<string>({ ...call, from })]).toEqual([address, "who"]);
     }
   });
 }

@@ -7,11 +7,11 @@ import {
   planned,
   RATINGS_UID,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
 } from "./support/redirect-plan.ts";
 
 const PORT = 40_000;
-const OUTSIDE = 7_999;
+const UNDECLARED_PORT = 7_999;
 
 for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
   const plan = planned(backend, {
@@ -20,10 +20,10 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
   let lab: Lab;
   let agent: Actor;
   let callers: Record<string, Actor>;
-  const say = (who: string, name: string, text: string): Promise<string> =>
-    (callers[who] as Actor).ask<string>({ act: "exchange", name, text });
-  const call = (who: string, port: number, from: number | undefined = PORT): Promise<string> =>
-    (callers[who] as Actor).ask<string>({
+  const exchange = (user: string, name: string, text: string): Promise<string> =>
+    (callers[user] as Actor).send<string>({ act: "exchange", name, text });
+  const call = (user: string, port: number, from: number | undefined = PORT): Promise<string> =>
+    (callers[user] as Actor).send<string>({
       ...{ act: "hold", name: `${port}`, address: PEER.ip, port },
       ...(from === undefined ? {} : { from }),
     });
@@ -33,14 +33,14 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     const [reviews, ratings, stranger, peer] = await Promise.all([
       lab.actor("host", REVIEWS_UID),
       lab.actor("host", RATINGS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
     callers = { reviews, ratings, stranger };
     agent = await lab.actor("host", AGENT_UID);
     for (const port of [15_001, 15_101, 15_102])
-      await agent.ask({ act: "listenRedirected", address: "127.0.0.1", port, echoes: true });
-    await peer.ask({ act: "listenPlain", address: PEER.ip, port: OUTSIDE });
+      await agent.send({ act: "listenRedirected", address: "127.0.0.1", port, echoes: true });
+    await peer.send({ act: "listenPlain", address: PEER.ip, port: UNDECLARED_PORT });
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
   });
   afterAll(() => lab?.down());
@@ -51,33 +51,33 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
       ["reviews", 7_002, "a at 15101 for 7002"],
       ["reviews", 7_003, "a at 15101 for 7003"],
       ["ratings", 7_004, "a at 15102 for 7004"],
-      ["stranger", OUTSIDE, "a"],
+      ["stranger", UNDECLARED_PORT, "a"],
     ] as const;
-    for (const [who, port] of all) expect(await call(who, port)).toBe("connected");
-    const answers = () => Promise.all(all.map(([who, port]) => say(who, `${port}`, "a")));
-    const wanted = all.map(([, , answer]) => answer);
-    expect(await answers()).toEqual(wanted);
+    for (const [user, port] of all) expect(await call(user, port)).toBe("connected");
+    const replies = () => Promise.all(all.map(([user, port]) => exchange(user, `${port}`, "a")));
+    const wanted = all.map(([, , reply]) => reply);
+    expect(await replies()).toEqual(wanted);
 
-    expect(await agent.ask<string>({ act: "flushConntrack" })).toBe("flushed");
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
     const known = { plan, own: [HOST.ip], knows: true };
-    const told = await agent.ask<unknown>({ act: "remind", ...known });
-    expect(told).toEqual({ ok: true, value: { told: 4, cut: 0 } });
-    expect(await answers()).toEqual(wanted);
+    const result = await agent.send<unknown>({ act: "remind", ...known });
+    expect(result).toEqual({ ok: true, value: { told: 4, cut: 0 } });
+    expect(await replies()).toEqual(wanted);
 
     // Nothing tells them apart: what conntrack still knows goes on.
     const unknown = { ...known, knows: false };
-    expect(await agent.ask<unknown>({ act: "remind", ...unknown })).toEqual({
+    expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,
       value: { told: 0, cut: 0 },
     });
-    expect(await answers()).toEqual(wanted);
-    expect(await agent.ask<string>({ act: "flushConntrack" })).toBe("flushed");
-    expect(await agent.ask<unknown>({ act: "remind", ...unknown })).toEqual({
+    expect(await replies()).toEqual(wanted);
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,
       value: { told: 0, cut: 4 },
     });
-    expect(await say("stranger", `${OUTSIDE}`, "a")).toBe("a");
-    for (const [who, port] of all.slice(0, 4)) expect(await call(who, port)).toBe("connected");
-    expect(await answers()).toEqual(wanted);
+    expect(await exchange("stranger", `${UNDECLARED_PORT}`, "a")).toBe("a");
+    for (const [user, port] of all.slice(0, 4)) expect(await call(user, port)).toBe("connected");
+    expect(await replies()).toEqual(wanted);
   });
 }

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import type { Runner } from "../../agent/os/process/exec.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { listTaken } from "../../agent/redirect/guard/exemptions.ts";
+import { listPortConflicts } from "../../agent/redirect/guard/exemptions.ts";
 import {
   type Actor,
   AGENT_UID,
@@ -20,7 +20,7 @@ import {
   type Backend,
   planned,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
 } from "./support/redirect-plan.ts";
 
@@ -37,7 +37,7 @@ describe.skipIf(!canRun("guard"))("guard", () => {
 function suite(backend: Backend): void {
   let lab: Lab;
   let agent: Actor;
-  let stranger: Actor;
+  let unmanaged: Actor;
   let peer: Actor;
   let reviews: Actor;
   let before: string;
@@ -54,8 +54,8 @@ function suite(backend: Backend): void {
     if (ran.code !== 0) throw new Error(`${command}: ${ran.stderr}`);
     return ran.stdout;
   };
-  const dial = (who: Actor, address: string, port: number): Promise<Seen> =>
-    who.ask({ act: "dial", address, port, times: 1 });
+  const dial = (actor: Actor, address: string, port: number): Promise<Seen> =>
+    actor.send({ act: "dial", address, port, times: 1 });
   const refused = async (): Promise<number> => {
     // The copy, where it stands: it is asked first about what local programs send.
     const counters = await run("nft list counters");
@@ -75,43 +75,43 @@ function suite(backend: Backend): void {
     for (const program of ["iptables", "ip6tables"])
       await run(`${program}-${backend.variant} -t nat -F`);
   };
-  const expectRefused = async (who: Actor, address: string, port: number): Promise<void> => {
+  const expectRefused = async (actor: Actor, address: string, port: number): Promise<void> => {
     const counted = await refused();
-    expect([address, await dial(who, address, port)]).toEqual([address, { ECONNREFUSED: 1 }]);
+    expect([address, await dial(actor, address, port)]).toEqual([address, { ECONNREFUSED: 1 }]);
     expect(await refused()).toBe(counted + 1);
   };
-  const expectWall = async (): Promise<void> => {
+  const expectGuarded = async (): Promise<void> => {
     for (const address of [HOST.ip, HOST.ip6, linkLocal])
       await expectRefused(peer, address, APP_PORT);
     for (const address of ["127.0.0.1", "::1", HOST.ip, HOST.ip6])
-      await expectRefused(stranger, address, APP_PORT);
-    for (const address of [PEER.ip, PEER.ip6]) await expectRefused(stranger, address, PEER_PORT);
-    await expectRefused(stranger, VIP4, OTHER_PORT);
-    expect((await reviews.ask<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
+      await expectRefused(unmanaged, address, APP_PORT);
+    for (const address of [PEER.ip, PEER.ip6]) await expectRefused(unmanaged, address, PEER_PORT);
+    await expectRefused(unmanaged, VIP4, OTHER_PORT);
+    expect((await reviews.send<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
   };
   const expectOthersReachable = async (): Promise<void> => {
     expect(await dial(peer, HOST.ip, OTHER_PORT)).toEqual({ connected: 1 });
-    expect(await dial(stranger, "127.0.0.1", OTHER_PORT)).toEqual({ connected: 1 });
-    expect(await dial(stranger, PEER.ip, OTHER_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, "127.0.0.1", OTHER_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, PEER.ip, OTHER_PORT)).toEqual({ connected: 1 });
   };
 
   beforeAll(async () => {
     lab = await Lab.up();
-    if (backend.variant === "legacy") await lab.lookAtLegacyTables();
-    [agent, reviews, stranger, peer] = await Promise.all([
+    if (backend.variant === "legacy") await lab.createLegacyTables();
+    [agent, reviews, unmanaged, peer] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
-    await reviews.ask({ act: "listenPlain", address: "::", port: APP_PORT });
-    await stranger.ask({ act: "listenPlain", address: "::", port: OTHER_PORT });
+    await reviews.send({ act: "listenPlain", address: "::", port: APP_PORT });
+    await unmanaged.send({ act: "listenPlain", address: "::", port: OTHER_PORT });
     for (const port of [PEER_PORT, OTHER_PORT])
-      await peer.ask({ act: "listenPlain", address: "::", port });
+      await peer.send({ act: "listenPlain", address: "::", port });
     for (const address of ["127.0.0.1", "::1"])
       for (const port of [15_001, 15_101, 15_102])
-        await agent.ask({ act: "listenRedirected", address, port });
-    await agent.ask({ act: "listenRedirected", address: "::", port: 15_006 });
+        await agent.send({ act: "listenRedirected", address, port });
+    await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
     linkLocal = `${/inet6 (fe80:[^/]+)/.exec(await run("ip -6 addr show dev eth0"))?.[1]}%eth0`;
     before = await lab.dump();
     await apply();
@@ -129,28 +129,28 @@ function suite(backend: Backend): void {
     expect(await dial(peer, linkLocal, APP_PORT)).toEqual({ connected: 1 });
     for (const address of [HOST.ip, HOST.ip6]) {
       expect(await dial(peer, address, APP_PORT)).toEqual({ connected: 1 });
-      expect(await dial(stranger, address, APP_PORT)).toEqual({ connected: 1 });
+      expect(await dial(unmanaged, address, APP_PORT)).toEqual({ connected: 1 });
     }
-    expect(await dial(stranger, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
-    expect(await dial(stranger, PEER.ip, PEER_PORT)).toEqual({ connected: 1 });
-    expect(await dial(stranger, VIP4, OTHER_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, PEER.ip, PEER_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, VIP4, OTHER_PORT)).toEqual({ connected: 1 });
     await expectOthersReachable();
     expect(await refused()).toBe(0);
   });
 
   test("no user reaches the app by a socket that the agent has called", async () => {
-    expect(await useAgain(agent, stranger)).toBe("silence");
+    expect(await useAgain(agent, unmanaged)).toBe("silence");
   });
 
   test("with the nat chains empty, plaintext is refused and counted, and the agent still reaches the app", async () => {
     await emptyNat();
-    await expectWall();
-    const crowd = { act: "dial", address: HOST.ip, port: APP_PORT, times: 500 };
-    expect(await peer.ask<Seen>(crowd)).toEqual({ ECONNREFUSED: 500 });
+    await expectGuarded();
+    const burst = { act: "dial", address: HOST.ip, port: APP_PORT, times: 500 };
+    expect(await peer.send<Seen>(burst)).toEqual({ ECONNREFUSED: 500 });
     await expectOthersReachable();
     expect(await dial(agent, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
     expect(await dial(agent, PEER.ip, PEER_PORT)).toEqual({ connected: 1 });
-    await reviews.ask({ act: "forget" });
+    await reviews.send({ act: "forget" });
     await apply();
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
   });
@@ -166,11 +166,11 @@ function suite(backend: Backend): void {
     };
     expect(await eventually(isAsPlanned, 1_000)).toBe(true); // the holder reads its pipe
     await emptyNat();
-    await expectRefused(stranger, PEER.ip, OTHER_PORT);
+    await expectRefused(unmanaged, PEER.ip, OTHER_PORT);
     await apply();
     await applyGuarded(more, undefined, lab.guard, lab.runner);
     expect(await applyGuarded(plan, more, lab.guard, lab.runner)).toEqual(grown(-1));
-    expect(await dial(stranger, PEER.ip, OTHER_PORT)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, PEER.ip, OTHER_PORT)).toEqual({ connected: 1 });
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
@@ -185,52 +185,52 @@ function suite(backend: Backend): void {
         },
       ],
       // The app has the first one on all addresses: the agent has not seen that yet.
-      taken: [
+      portConflicts: [
         [HOST.ip, SHARED_PORT],
         [HOST.ip, APP_PORT],
         [HOST.ip6, APP_PORT],
       ],
     });
-    await stranger.ask({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
-    await reviews.ask({ act: "listenPlain", address: HOST.ip6, port: SHARED_PORT });
+    await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
+    await reviews.send({ act: "listenPlain", address: HOST.ip6, port: SHARED_PORT });
     const applied = await applyGuarded(shared, plan, lab.guard, lab.runner);
     expect(applied).toEqual({ ok: true, value: { hasChanged: true } });
     expect(await guardedStatus(shared, lab.runner)).toEqual({ ok: true, value: [] });
-    expect((await listTaken(lab.runner))?.toSorted()).toEqual(
+    expect((await listPortConflicts(lab.runner))?.toSorted()).toEqual(
       [`${HOST.ip} ${APP_PORT}`, `${HOST.ip} ${SHARED_PORT}`, `${HOST.ip6} ${APP_PORT}`].sort(),
     );
-    for (const who of [peer, stranger]) {
-      expect(await dial(who, HOST.ip, SHARED_PORT)).toEqual({ connected: 1 });
-      expect(await dial(who, HOST.ip6, SHARED_PORT)).toEqual({ connected: 1 });
+    for (const actor of [peer, unmanaged]) {
+      expect(await dial(actor, HOST.ip, SHARED_PORT)).toEqual({ connected: 1 });
+      expect(await dial(actor, HOST.ip6, SHARED_PORT)).toEqual({ connected: 1 });
       for (const address of [HOST.ip, HOST.ip6])
-        expect(await dial(who, address, APP_PORT)).toEqual({ ECONNREFUSED: 1 });
+        expect(await dial(actor, address, APP_PORT)).toEqual({ ECONNREFUSED: 1 });
     }
     await emptyNat();
     expect(await dial(peer, HOST.ip, SHARED_PORT)).toEqual({ connected: 1 });
     expect(await dial(peer, HOST.ip6, SHARED_PORT)).toEqual({ ECONNREFUSED: 1 });
     const accepted = `accepted ${SHARED_PORT}`;
-    expect((await stranger.ask<Seen>({ act: "seen" }))[accepted]).toBe(3);
-    expect(await reviews.ask<Seen>({ act: "seen" })).toEqual({});
+    expect((await unmanaged.send<Seen>({ act: "seen" }))[accepted]).toBe(3);
+    expect(await reviews.send<Seen>({ act: "seen" })).toEqual({});
     await apply();
   });
 
   test("with conntrack flushed, new connections are redirected as before, and refused where the nat chains are empty", async () => {
     const ssh = { act: "hold", name: "ssh", address: HOST.ip, port: OTHER_PORT };
-    expect(await peer.ask<string>(ssh)).toBe("connected");
-    expect(await agent.ask<string>({ act: "flushConntrack" })).toBe("flushed");
+    expect(await peer.send<string>(ssh)).toBe("connected");
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
     await emptyNat();
-    expect(await agent.ask<string>({ act: "flushConntrack" })).toBe("flushed");
-    await expectWall();
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    await expectGuarded();
     const text = "still here";
-    expect(await peer.ask<string>({ act: "exchange", name: "ssh", text })).toBe(text);
+    expect(await peer.send<string>({ act: "exchange", name: "ssh", text })).toBe(text);
     await apply();
   });
 
   test("it survives `nft flush ruleset`", async () => {
     await run("nft flush ruleset");
     if (backend.variant === "legacy") await emptyNat();
-    await expectWall();
+    await expectGuarded();
     await expectOthersReachable();
     await apply();
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
@@ -238,29 +238,29 @@ function suite(backend: Backend): void {
   });
 
   test("with its holder dead, the copy refuses, and the next apply starts another holder", async () => {
-    for (const pid of await lab.holders()) process.kill(pid, "SIGKILL");
-    await lab.holdersEnded();
+    for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
+    await lab.untilGuardExited();
     await emptyNat();
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ ECONNREFUSED: 1 });
-    expect(await dial(stranger, "127.0.0.1", APP_PORT)).toEqual({ ECONNREFUSED: 1 });
+    expect(await dial(unmanaged, "127.0.0.1", APP_PORT)).toEqual({ ECONNREFUSED: 1 });
     expect(await dial(agent, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
     await expectOthersReachable();
-    await reviews.ask({ act: "forget" });
+    await reviews.send({ act: "forget" });
     await apply();
-    expect(await lab.holders()).toHaveLength(1);
+    expect(await lab.guardPids()).toHaveLength(1);
     await emptyNat();
-    await expectWall();
+    await expectGuarded();
     await apply();
   });
 
   test("with its holder's pipe deleted, the next change replaces that holder", async () => {
-    const [old] = await lab.holders();
+    const [old] = await lab.guardPids();
     rmSync(lab.guard.path);
     const more = planned(backend, { endpoints: [...plan.endpoints, [PEER.ip, OTHER_PORT]] });
     expect((await applyGuarded(more, undefined, lab.guard, lab.runner)).ok).toBe(true);
     expect(await guardedStatus(more, lab.runner)).toEqual({ ok: true, value: [] });
     await apply();
-    const now = await lab.holders();
+    const now = await lab.guardPids();
     expect(now).toHaveLength(1);
     expect(now).not.toContain(old);
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
@@ -271,7 +271,7 @@ function suite(backend: Backend): void {
     const applied = await applyGuarded(without, plan, lab.guard, lab.runner);
     expect(applied).toEqual({ ok: true, value: { hasChanged: true } });
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
-    expect((await reviews.ask<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBe(1);
+    expect((await reviews.send<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBe(1);
     await apply();
   });
 
@@ -280,17 +280,17 @@ function suite(backend: Backend): void {
     await lab.connectContainer();
     await lab.publish(APP_PORT, by);
     const app = await lab.actor("container", 0);
-    await app.ask({ act: "listenPlain", address: "0.0.0.0", port: 80 });
-    expect(await dial(stranger, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
+    await app.send({ act: "listenPlain", address: "0.0.0.0", port: 80 });
+    expect(await dial(unmanaged, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
-    expect(await app.ask<Seen>({ act: "seen" })).toEqual({}); // redirected first
+    expect(await app.send<Seen>({ act: "seen" })).toEqual({}); // redirected first
     await emptyNat();
     if (by !== "nft") await lab.publish(APP_PORT, by); // as a runtime does that starts again
-    for (const who of [peer, stranger]) await expectRefused(who, HOST.ip, APP_PORT);
-    expect(await app.ask<Seen>({ act: "seen" })).toEqual({});
+    for (const actor of [peer, unmanaged]) await expectRefused(actor, HOST.ip, APP_PORT);
+    expect(await app.send<Seen>({ act: "seen" })).toEqual({});
     expect(await dial(agent, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
     expect(await dial(peer, CONTAINER.ip, 80)).toEqual({ connected: 1 });
-    expect(await app.ask<Seen>({ act: "seen" })).toEqual({ "accepted 80": 2 });
+    expect(await app.send<Seen>({ act: "seen" })).toEqual({ "accepted 80": 2 });
     if (by === "nft") await run("nft delete table ip containers");
     else await emptyNat();
     await run("ip link del cable");
@@ -299,23 +299,23 @@ function suite(backend: Backend): void {
 
   test("removing leaves the host as it was, and no process", async () => {
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
-    await lab.holdersEnded();
+    await lab.untilGuardExited();
     expect(await lab.dump()).toBe(before);
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
   });
 }
 
 /** By IPv6, the kernel lets an app answer from an address that is not the host's. */
-async function useAgain(agent: Actor, stranger: Actor): Promise<string> {
+async function useAgain(agent: Actor, unmanaged: Actor): Promise<string> {
   const port = 9_300;
-  const again = stranger.ask<string>({
+  const again = unmanaged.send<string>({
     ...{ act: "useAgain", port },
     ...{ address: HOST.ip6, to: "2001:db8:5::5" },
   });
   const call = { act: "callAppByTcp", address: HOST.ip6, port, from: "2001:db8:7::7" };
-  expect(await eventually(async () => !`${await agent.ask(call)}`.includes("REFUSED"), 1_000)).toBe(
-    true,
-  );
+  expect(
+    await eventually(async () => !`${await agent.send(call)}`.includes("REFUSED"), 1_000),
+  ).toBe(true);
   return await again;
 }
 
@@ -340,15 +340,15 @@ async function withoutNft(lab: Lab, backend: Backend): Promise<void> {
         ? Promise.resolve({ code: 127, stdout: "", stderr: "" })
         : lab.runner.run(argv, input),
   };
-  const [agent, app, stranger, peer] = await Promise.all([
+  const [agent, app, unmanaged, peer] = await Promise.all([
     lab.actor("host", AGENT_UID),
     lab.actor("host", REVIEWS_UID),
-    lab.actor("host", STRANGER_UID),
+    lab.actor("host", UNMANAGED_UID),
     lab.actor("peer", 0),
   ]);
   for (const port of [APP_PORT, OTHER_PORT])
-    await app.ask({ act: "listenPlain", address: "::", port });
-  for (const port of [UDP_PORT, OTHER_PORT]) await app.ask({ act: "echoDatagrams", port });
+    await app.send({ act: "listenPlain", address: "::", port });
+  for (const port of [UDP_PORT, OTHER_PORT]) await app.send({ act: "echoDatagrams", port });
   const plan = planned(backend, {
     guardsByIptables: true,
     endpoints: [[PEER.ip, PEER_PORT]],
@@ -361,49 +361,51 @@ async function withoutNft(lab: Lab, backend: Backend): Promise<void> {
         udpPorts: [UDP_PORT],
       },
     ],
-    taken: [
+    portConflicts: [
       [HOST.ip, SHARED_PORT],
       [HOST.ip6, APP_PORT], // which the app has by now
     ],
   });
-  await stranger.ask({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
+  await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
   const applied = await applyGuarded(plan, undefined, lab.guard, small);
   expect(applied.ok && applied.value.weakness).toContain("install nftables");
-  expect(await useAgain(agent, stranger)).toBe("silence");
-  const datagram = (who: Actor, address: string, port: number): Promise<string> =>
-    who.ask<string>({ act: "datagram", address, port, text: "heard" });
+  expect(await useAgain(agent, unmanaged)).toBe("silence");
+  const datagram = (actor: Actor, address: string, port: number): Promise<string> =>
+    actor.send<string>({ act: "datagram", address, port, text: "heard" });
   /** Broadcasts are no business of the redirect: it is whole. */
-  for (const who of [stranger, peer])
-    await who.ask({ act: "shout", address: "10.77.1.255", port: UDP_PORT, text: "all" });
-  await stranger.ask({ act: "shout", address: "127.255.255.255", port: UDP_PORT, text: "all" });
+  for (const actor of [unmanaged, peer])
+    await actor.send({ act: "shout", address: "10.77.1.255", port: UDP_PORT, text: "all" });
+  await unmanaged.send({ act: "shout", address: "127.255.255.255", port: UDP_PORT, text: "all" });
   for (const program of ["iptables", "ip6tables"])
     for (const table of ["nat", "mangle"])
       await lab.runner.run([`${program}-${backend.variant}`, "-t", table, "-F"]);
-  for (const [who, address] of [
+  for (const [actor, address] of [
     [peer, HOST.ip],
     [peer, HOST.ip6],
-    [stranger, "127.0.0.1"],
-    [stranger, HOST.ip6],
+    [unmanaged, "127.0.0.1"],
+    [unmanaged, HOST.ip6],
   ] as const) {
-    expect(await datagram(who, address, UDP_PORT)).not.toBe("heard");
-    expect(await datagram(who, address, OTHER_PORT)).toBe("heard");
+    expect(await datagram(actor, address, UDP_PORT)).not.toBe("heard");
+    expect(await datagram(actor, address, OTHER_PORT)).toBe("heard");
   }
-  for (const [who, address, port] of [
+  for (const [actor, address, port] of [
     [peer, HOST.ip, APP_PORT],
     [peer, HOST.ip6, APP_PORT],
-    [stranger, "127.0.0.1", APP_PORT],
-    [stranger, PEER.ip, PEER_PORT],
-    [stranger, VIP4, OTHER_PORT],
+    [unmanaged, "127.0.0.1", APP_PORT],
+    [unmanaged, PEER.ip, PEER_PORT],
+    [unmanaged, VIP4, OTHER_PORT],
   ] as const)
-    expect(await who.ask<Seen>({ act: "dial", address, port })).toEqual({ ECONNREFUSED: 1 });
+    expect(await actor.send<Seen>({ act: "dial", address, port })).toEqual({ ECONNREFUSED: 1 });
   for (const port of [OTHER_PORT, SHARED_PORT])
-    expect(await peer.ask<Seen>({ act: "dial", address: HOST.ip, port })).toEqual({ connected: 1 });
-  expect(await app.ask<Seen>({ act: "seen" })).toEqual({
+    expect(await peer.send<Seen>({ act: "dial", address: HOST.ip, port })).toEqual({
+      connected: 1,
+    });
+  expect(await app.send<Seen>({ act: "seen" })).toEqual({
     [`accepted ${OTHER_PORT}`]: 1,
     [`udp ${OTHER_PORT}`]: 4,
   });
   expect(await removeGuarded(lab.guard, small)).toEqual({ ok: true, value: undefined });
-  expect(await peer.ask<Seen>({ act: "dial", address: HOST.ip, port: APP_PORT })).toEqual({
+  expect(await peer.send<Seen>({ act: "dial", address: HOST.ip, port: APP_PORT })).toEqual({
     connected: 1,
   });
 }

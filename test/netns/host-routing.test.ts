@@ -10,7 +10,7 @@ import {
   inputFor,
   planned,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
   VIP6,
 } from "./support/redirect-plan.ts";
@@ -35,7 +35,7 @@ describe.skipIf(!canRun("host-routing"))("a host's own routing", () => {
 
 function suite(backend: Backend): void {
   let lab: Lab;
-  let [agent, reviews, stranger, peer]: Actor[] = [];
+  let [agent, reviews, unmanaged, peer]: Actor[] = [];
   const [app] = inputFor(backend).workloads;
   const plan = planned(backend, {
     workloads: app ? [{ ...app, udpPorts: [APP_PORT] }] : [],
@@ -46,31 +46,31 @@ function suite(backend: Backend): void {
   };
   /** An app sees its caller, and names of the mesh resolve. */
   const works = async (): Promise<unknown[]> => [
-    await agent?.ask({ act: "callApp", address: HOST.ip, port: APP_PORT, from: "203.0.113.7" }),
-    await agent?.ask({ act: "callApp", address: HOST.ip6, port: APP_PORT, from: "2001:db8:7::7" }),
-    await agent?.ask({
+    await agent?.send({ act: "callApp", address: HOST.ip, port: APP_PORT, from: "203.0.113.7" }),
+    await agent?.send({ act: "callApp", address: HOST.ip6, port: APP_PORT, from: "2001:db8:7::7" }),
+    await agent?.send({
       act: "callAppByTcp",
       address: HOST.ip,
       port: APP_PORT,
       from: "203.0.113.7",
     }),
-    await agent?.ask({
+    await agent?.send({
       act: "callAppByTcp",
       address: HOST.ip6,
       port: APP_PORT,
       from: "2001:db8:7::7",
     }),
-    await stranger?.ask({ act: "query", server: PEER.ip, question: "reviews" }),
-    await stranger?.ask({ act: "query", server: PEER.ip6, question: "reviews" }),
+    await unmanaged?.send({ act: "query", server: PEER.ip, question: "reviews" }),
+    await unmanaged?.send({ act: "query", server: PEER.ip6, question: "reviews" }),
   ];
   const AS_WANTED = ["::ffff:203.0.113.7", "2001:db8:7::7", "who", "who", VIP4, VIP4];
 
   beforeAll(async () => {
     lab = await Lab.up();
-    [agent, reviews, stranger, peer] = await Promise.all([
+    [agent, reviews, unmanaged, peer] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
     for (const [flag, via] of [
@@ -78,20 +78,20 @@ function suite(backend: Backend): void {
       ["-6", PEER.ip6],
     ])
       await run(`ip ${flag} route add default via ${via}`);
-    await peer?.ask({ act: "resolver", addresses: [PEER.ip, PEER.ip6], data: "192.0.2.80" });
-    await reviews?.ask({ act: "echoDatagrams", port: APP_PORT });
-    await reviews?.ask({ act: "listenPlain", address: "::", port: APP_PORT });
+    await peer?.send({ act: "resolver", addresses: [PEER.ip, PEER.ip6], data: "192.0.2.80" });
+    await reviews?.send({ act: "echoDatagrams", port: APP_PORT });
+    await reviews?.send({ act: "listenPlain", address: "::", port: APP_PORT });
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
     const resolvers = [PEER.ip, PEER.ip6];
     const order = { act: "capture", backend: backend.backend, resolvers, vip4: VIP4, vip6: VIP6 };
-    expect(await agent?.ask<string>(order)).toBe("capturing");
+    expect(await agent?.send<string>(order)).toBe("capturing");
   });
   afterAll(() => lab.down());
 
   test("works without any", async () => expect(await works()).toEqual(AS_WANTED));
 
   const dialsFrom = (from: string, laterMs: number) =>
-    agent?.ask<string>({ act: "dialsFrom", address: HOST.ip, from, laterMs });
+    agent?.send<string>({ act: "dialsFrom", address: HOST.ip, from, laterMs });
 
   test("may lose the redirect's routes: apps are dialled as their callers again as soon as these are back", async () => {
     const ofMarks = `route flush table ${DNS_TABLE}\n`;
@@ -116,7 +116,7 @@ function suite(backend: Backend): void {
   });
 
   test("may get rules that the kernel puts before all others", async () => {
-    const atFirst = await agent?.ask<number[]>({ act: "countRoutes" });
+    const atFirst = await agent?.send<number[]>({ act: "countRoutes" });
     const rules = (verb: "add" | "del") =>
       [HOST.ip, HOST.ip6].flatMap((own) => {
         const rule = `ip ${own.includes(":") ? "-6" : "-4"} rule ${verb}`;
@@ -129,12 +129,12 @@ function suite(backend: Backend): void {
     await run(`ip -4 route add default via ${PEER.ip} table 101`);
     await run(`ip -6 route add default via ${PEER.ip6} table 101`);
     for (const command of rules("add")) await run(command);
-    expect(await agent?.ask<number[]>({ act: "countRoutes" })).not.toEqual(atFirst ?? []);
+    expect(await agent?.send<number[]>({ act: "countRoutes" })).not.toEqual(atFirst ?? []);
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
     expect(await works()).toEqual(AS_WANTED);
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     for (const command of rules("del")) await run(command);
-    expect(await agent?.ask<number[]>({ act: "countRoutes" })).toEqual(atFirst ?? []);
+    expect(await agent?.send<number[]>({ act: "countRoutes" })).toEqual(atFirst ?? []);
     // Otherwise a tunnel that comes and goes would push them to the front, where the kernel has no room for others.
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
     expect(await works()).toEqual(AS_WANTED);
@@ -157,10 +157,10 @@ function suite(backend: Backend): void {
   });
 
   test("names resolve as without a mesh once the agent is gone, also for a program that keeps its socket", async () => {
-    const ask = () =>
-      stranger?.ask({ act: "query", socket: "kept", server: PEER.ip, question: "reviews" });
-    expect(await ask()).toBe(VIP4);
+    const query = () =>
+      unmanaged?.send({ act: "query", socket: "kept", server: PEER.ip, question: "reviews" });
+    expect(await query()).toBe(VIP4);
     agent?.kill();
-    expect(await eventually(async () => (await ask()) === "192.0.2.80", 4_000)).toBe(true);
+    expect(await eventually(async () => (await query()) === "192.0.2.80", 4_000)).toBe(true);
   });
 }

@@ -11,7 +11,7 @@ describe.skipIf(!canRun("local addresses"))("local addresses", () => {
   });
   afterAll(() => lab.down());
   const isLocal = (address: string): Promise<boolean> =>
-    agent.ask<boolean>({ act: "isLocal", address });
+    agent.send<boolean>({ act: "isLocal", address });
 
   test("a range that an administrator made local by hand is the host's own, from that moment on", async () => {
     expect(await isLocal("10.88.3.4")).toBe(false);

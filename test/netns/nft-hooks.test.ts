@@ -14,8 +14,8 @@ if (can)
     let lab: Lab;
     let peer: Actor;
     let app: Actor;
-    const nft = async (...words: string[]): Promise<string> => {
-      const ran = await lab.runner.run(["nft", ...words]);
+    const nft = async (...args: string[]): Promise<string> => {
+      const ran = await lab.runner.run(["nft", ...args]);
       expect(ran.stderr).toBe("");
       return ran.stdout;
     };
@@ -31,26 +31,26 @@ if (can)
       expect(await apply()).toMatchObject({ value: { hasChanged: false } });
     };
     const reachesApp = async (): Promise<boolean> => {
-      await app.ask({ act: "forget" });
-      const dialled = await peer.ask({ act: "dial", address: HOST.ip, port: APP_PORT, times: 1 });
+      await app.send({ act: "forget" });
+      const dialled = await peer.send({ act: "dial", address: HOST.ip, port: APP_PORT, times: 1 });
       expect(dialled).toEqual({ connected: 1 });
-      return `accepted ${APP_PORT}` in (await app.ask<object>({ act: "seen" }));
+      return `accepted ${APP_PORT}` in (await app.send<object>({ act: "seen" }));
     };
 
     beforeAll(async () => {
       lab = await Lab.up();
       [peer, app] = await Promise.all([lab.actor("peer", 0), lab.actor("host", REVIEWS_UID)]);
       const agent = await lab.actor("host", AGENT_UID);
-      await app.ask({ act: "listenPlain", address: "::", port: APP_PORT });
-      await agent.ask({ act: "listenRedirected", address: "::", port: 15_006 });
+      await app.send({ act: "listenPlain", address: "::", port: APP_PORT });
+      await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
       await expectRepair();
     });
     afterAll(() => lab.down());
 
     test("dormant tables let plaintext pass, are named, and are replaced", async () => {
       // Only its holder can change the held guard.
-      for (const pid of await lab.holders()) process.kill(pid, "SIGKILL");
-      await lab.holdersEnded();
+      for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
+      await lab.untilGuardExited();
       for (const table of [REDIRECT, COPY]) await nft(`add table ${table} { flags dormant; }`);
       expect(await reachesApp()).toBe(true);
       const found = await status();

@@ -8,11 +8,11 @@ import {
   inputFor,
   planned,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
 } from "./support/redirect-plan.ts";
 
 const PORT = 3_306;
-const PLACES = ["127.0.0.1", "::1"];
+const ADDRESSES = ["127.0.0.1", "::1"];
 
 describe.skipIf(!canRun("own listeners"))("a workload's own listener", () => {
   for (const backend of BACKENDS_TRIED) describe(backend.name, () => suite(backend));
@@ -22,38 +22,38 @@ function suite(backend: Backend): void {
   let lab: Lab;
   let agent: Actor;
   let reviews: Actor;
-  let stranger: Actor;
+  let unmanaged: Actor;
 
   beforeAll(async () => {
     lab = await Lab.up();
-    [agent, reviews, stranger] = await Promise.all([
+    [agent, reviews, unmanaged] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
     ]);
-    for (const address of PLACES)
-      await agent.ask({ act: "listenRedirected", address, port: 15_101 });
+    for (const address of ADDRESSES)
+      await agent.send({ act: "listenRedirected", address, port: 15_101 });
     const [first, ...others] = inputFor(backend).workloads;
     if (first === undefined) throw new Error("the plan has workloads");
-    const listensAt = PLACES.map((address) => [address, PORT] as const);
+    const listensAt = ADDRESSES.map((address) => [address, PORT] as const);
     const plan = planned(backend, { workloads: [{ ...first, listensAt }, ...others] });
     expect((await applyGuarded(plan, undefined, lab.guard, lab.runner)).ok).toBe(true);
   });
   afterAll(() => lab.down());
 
-  const dial = (who: Actor, address: string): Promise<Record<string, number>> =>
-    who.ask({ act: "dial", address, port: PORT, times: 1 });
+  const dial = (actor: Actor, address: string): Promise<Record<string, number>> =>
+    actor.send({ act: "dial", address, port: PORT, times: 1 });
 
-  for (const address of PLACES)
+  for (const address of ADDRESSES)
     test(`${address} leads its programs to the agent, and nobody else`, async () => {
-      expect(await dial(stranger, address)).toEqual({ ECONNREFUSED: 1 });
+      expect(await dial(unmanaged, address)).toEqual({ ECONNREFUSED: 1 });
       expect(await dial(reviews, address)).toEqual({ connected: 1 });
       const at = `15101 <- ${address}:${PORT}`;
-      const seen = (): Promise<Record<string, number>> => agent.ask({ act: "seen" });
+      const seen = (): Promise<Record<string, number>> => agent.send({ act: "seen" });
       await eventually(async () => (await seen())[at] === 1, 2_000);
       expect((await seen())[at]).toBe(1);
-      await stranger.ask({ act: "listenPlain", address, port: PORT });
-      expect(await dial(stranger, address)).toEqual({ connected: 1 });
+      await unmanaged.send({ act: "listenPlain", address, port: PORT });
+      expect(await dial(unmanaged, address)).toEqual({ connected: 1 });
       expect((await seen())[at]).toBe(1);
     });
 }

@@ -7,11 +7,11 @@ import { cgroupRoot, readSlice } from "../../agent/os/host/slice.ts";
 import type { LocalWorkload, ProcessSelector } from "../../agent/policy/local-workload.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { changeAlone } from "../../agent/redirect/lock.ts";
-import { RedirectKeeper } from "../../agent/redirect/reconciler.ts";
+import { withRedirectLock } from "../../agent/redirect/lock.ts";
+import { RedirectReconciler } from "../../agent/redirect/reconciler.ts";
 import { VirtualClock } from "../support/base/virtual-clock.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab } from "./support/lab.ts";
-import { APP_PORT, REVIEWS_UID, STRANGER_UID, VIP4 } from "./support/redirect-plan.ts";
+import { APP_PORT, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 const SLICE = `imtest${process.pid}.slice`;
@@ -47,15 +47,15 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
   const users = new Map<string, number>();
   let lab: Lab;
   let agent: Actor;
-  let keeper: RedirectKeeper;
+  let reconciler: RedirectReconciler;
 
   beforeAll(async () => {
     lab = await Lab.up();
     agent = await lab.actor("host", AGENT_UID);
     for (const port of [15_001, 15_101, 15_102, 15_103])
-      await agent.ask({ act: "listenRedirected", address: "127.0.0.1", port });
-    await agent.ask({ act: "listenRedirected", address: "::", port: 15_006 });
-    keeper = new RedirectKeeper(
+      await agent.send({ act: "listenRedirected", address: "127.0.0.1", port });
+    await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
+    reconciler = new RedirectReconciler(
       {
         // nft looks for cgroups where `ip netns exec` hides them; iptables leaves it to the kernel.
         ...{ backend: "iptables", mode: "declared", agentUid: AGENT_UID, hasIpv6: true },
@@ -88,7 +88,7 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
           generation: () => undefined,
           fingerprint: () => () => undefined,
         },
-        conntrack: { remind: () => "known", knows: () => true, forgetUnanswered: () => 0 },
+        conntrack: { restore: () => "known", has: () => true, deleteUnreplied: () => 0 },
         redirectedCalls: async () => ({ calls: [], isWhole: true }),
         hostAddresses: () => [],
         log: SILENT_LOG,
@@ -96,7 +96,7 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     );
   });
   afterAll(async () => {
-    keeper.stop();
+    reconciler.stop();
     await removeGuarded(lab.guard, lab.runner);
     await lab.down();
     if (existsSync(slice)) await eventually(() => removed(slice), 2_000);
@@ -110,11 +110,11 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
       return false; // its last process is still ending
     }
   };
-  const seen = (): Promise<Seen> => agent.ask<Seen>({ act: "seen" });
+  const seen = (): Promise<Seen> => agent.send<Seen>({ act: "seen" });
   /** Where a first connection of somebody comes out. */
-  const listenerOf = async (who: Actor): Promise<string> => {
+  const listenerOf = async (actor: Actor): Promise<string> => {
     const before = await seen();
-    await who.ask({ act: "dial", address: VIP4, port: 80, times: 1 });
+    await actor.send({ act: "dial", address: VIP4, port: 80, times: 1 });
     let found = "";
     await eventually(async () => {
       const now = await seen();
@@ -124,20 +124,20 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     return found.slice(0, 5);
   };
   /** Rules follow a look at once, and yet not in no time. */
-  const comesOutAt = (who: Actor, listener: string): Promise<boolean> =>
+  const reachesListener = (actor: Actor, listener: string): Promise<boolean> =>
     eventually(async () => {
       clock.pass(2_000);
-      return (await listenerOf(who)) === listener;
+      return (await listenerOf(actor)) === listener;
     }, 5_000);
   /** A process in the slice, as whichever user. */
   const inSlice = async (): Promise<Actor> => {
-    const actor = await lab.actor("host", STRANGER_UID);
+    const actor = await lab.actor("host", UNMANAGED_UID);
     writeFileSync(`${slice}/cgroup.procs`, `${actor.pid}`);
     return actor;
   };
-  const names = (): string[] => keeper.missing.map((text) => text.split(": ")[0] ?? "");
+  const names = (): string[] => reconciler.missing.map((text) => text.split(": ")[0] ?? "");
   /** The next look, and what follows from it. */
-  const look = async (missing: readonly string[]): Promise<void> => {
+  const poll = async (missing: readonly string[]): Promise<void> => {
     const isSo = (): boolean => {
       clock.pass(2_000); // each time: the next look is set when what followed from the last is done
       return JSON.stringify(names()) === JSON.stringify(missing);
@@ -146,48 +146,48 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
   };
 
   test("all others are redirected, what comes to its ports too, and the two are named", async () => {
-    expect(await keeper.follow(snapshot)).toEqual({ ok: true, value: undefined });
-    expect(keeper.missing).toEqual([
+    expect(await reconciler.apply(snapshot)).toEqual({ ok: true, value: undefined });
+    expect(reconciler.missing).toEqual([
       `workload default/batch: this host has no slice ${SLICE}`,
       `workload default/late: this host has no user ${USER}`,
     ]);
-    const [reviews, stranger, peer] = await Promise.all([
+    const [reviews, unmanaged, peer] = await Promise.all([
       lab.actor("host", REVIEWS_UID),
       lab.actor("host", LATE_UID),
       lab.actor("peer", 0),
     ]);
     expect(await listenerOf(reviews)).toBe("15101");
-    expect(await listenerOf(stranger)).toBe("15001");
-    await peer.ask({ act: "dial", address: HOST.ip, port: APP_PORT + 1, times: 1 });
+    expect(await listenerOf(unmanaged)).toBe("15001");
+    await peer.send({ act: "dial", address: HOST.ip, port: APP_PORT + 1, times: 1 });
     const arrived = `15006 <- ${HOST.ip}:${APP_PORT + 1}`;
     expect(await eventually(async () => (await seen())[arrived] === 1, 2_000)).toBe(true);
   });
 
   test("a slice that appears is known at the next look", async () => {
     mkdirSync(slice);
-    await look(["workload default/late"]);
-    expect(await comesOutAt(await inSlice(), "15102")).toBe(true);
+    await poll(["workload default/late"]);
+    expect(await reachesListener(await inSlice(), "15102")).toBe(true);
   });
 
   test("a user who appears is known at the next look, and nothing else is touched", async () => {
     users.set(USER, LATE_UID);
-    await look([]);
-    expect(await comesOutAt(await lab.actor("host", LATE_UID), "15103")).toBe(true);
-    await keeper.follow(snapshot); // IPv6's rules come after IPv4's
+    await poll([]);
+    expect(await reachesListener(await lab.actor("host", LATE_UID), "15103")).toBe(true);
+    await reconciler.apply(snapshot); // IPv6's rules come after IPv4's
     const still = await lab.dump();
     clock.pass(20_000);
-    await keeper.follow(snapshot); // after whatever those looks began
+    await reconciler.apply(snapshot); // after whatever those looks began
     expect(await lab.dump()).toBe(still);
   });
 
   test("a slice that goes is named again; made anew it is another cgroup, and known as that", async () => {
     for (const actor of lab.actors) if (actor !== agent) actor.kill();
     expect(await eventually(() => removed(slice), 2_000)).toBe(true);
-    await look(["workload default/batch"]);
+    await poll(["workload default/batch"]);
     mkdirSync(slice);
-    await look([]);
+    await poll([]);
     const first = await inSlice();
-    expect(await comesOutAt(first, "15102")).toBe(true);
+    expect(await reachesListener(first, "15102")).toBe(true);
     first.kill();
     await first.ended;
     // Within one look: to a rule's path nothing has changed, and yet it would miss.
@@ -195,33 +195,33 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     mkdirSync(slice);
     const second = await inSlice();
     expect(await listenerOf(second)).toBe("15001");
-    await look([]);
-    expect(await comesOutAt(second, "15102")).toBe(true);
+    await poll([]);
+    expect(await reachesListener(second, "15102")).toBe(true);
   });
 
   test("a change of the host does not put an older version behind one that waits", async () => {
     const newer = { ...snapshot, workloads: snapshot.workloads.slice(0, 2) };
     users.delete(USER);
-    const followed = keeper.follow(newer);
-    keeper.hostChanged();
+    const followed = reconciler.apply(newer);
+    reconciler.hostChanged();
     await followed;
-    await keeper.useResolvers([], false); // waits for the queue, and repeats its last version
+    await reconciler.useResolvers([], false); // waits for the queue, and repeats its last version
     expect(names()).toEqual([]);
     users.set(USER, LATE_UID);
-    await keeper.follow(snapshot);
+    await reconciler.apply(snapshot);
   });
 
   test("`redirect remove` is undone by the next version, not by a repair or a change of the host that waited for it", async () => {
     const rules = async (): Promise<boolean> => /ironmesh/i.test(await lab.dump());
-    await changeAlone(lab.guard, async () => {
-      keeper.stop();
-      keeper.resume(); // compares all rules as soon as it may
+    await withRedirectLock(lab.guard, async () => {
+      reconciler.stop();
+      reconciler.resume(); // compares all rules as soon as it may
       expect((await removeGuarded(lab.guard, lab.runner)).ok).toBe(true);
     });
-    expect(await keeper.follow(snapshot)).toEqual({ ok: true, value: undefined });
-    expect([keeper.isRemoved, await rules()]).toEqual([true, false]);
+    expect(await reconciler.apply(snapshot)).toEqual({ ok: true, value: undefined });
+    expect([reconciler.isRemoved, await rules()]).toEqual([true, false]);
     // Its plan is the same, and yet nothing of it is there.
-    expect((await keeper.follow({ ...snapshot, version: 2 })).ok).toBe(true);
-    expect([keeper.isRemoved, await rules()]).toEqual([false, true]);
+    expect((await reconciler.apply({ ...snapshot, version: 2 })).ok).toBe(true);
+    expect([reconciler.isRemoved, await rules()]).toEqual([false, true]);
   });
 });

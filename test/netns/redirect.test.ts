@@ -16,7 +16,7 @@ import {
   planned,
   RATINGS_UID,
   REVIEWS_UID,
-  STRANGER_UID,
+  UNMANAGED_UID,
   VIP4,
   VIP6,
 } from "./support/redirect-plan.ts";
@@ -32,33 +32,33 @@ function suite(backend: Backend): void {
   let agent: Actor;
   let reviews: Actor;
   let ratings: Actor;
-  let stranger: Actor;
+  let unmanaged: Actor;
   let peer: Actor;
   let before: string;
-  const seen = (): Promise<Seen> => agent.ask<Seen>({ act: "seen" });
-  const dial = (who: Actor, address: string, port: number, times = 1): Promise<Seen> =>
-    who.ask({ act: "dial", address, port, times });
+  const seen = (): Promise<Seen> => agent.send<Seen>({ act: "seen" });
+  const dial = (actor: Actor, address: string, port: number, times = 1): Promise<Seen> =>
+    actor.send({ act: "dial", address, port, times });
 
   beforeAll(async () => {
     lab = await Lab.up();
-    if (backend.variant === "legacy") await lab.lookAtLegacyTables();
-    [agent, reviews, ratings, stranger, peer] = await Promise.all([
+    if (backend.variant === "legacy") await lab.createLegacyTables();
+    [agent, reviews, ratings, unmanaged, peer] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
       lab.actor("host", RATINGS_UID),
-      lab.actor("host", STRANGER_UID),
+      lab.actor("host", UNMANAGED_UID),
       lab.actor("peer", 0),
     ]);
-    await stranger.ask({ act: "listenPlain", address: HOST.ip, port: 2_222 });
-    await reviews.ask({ act: "listenPlain", address: "::", port: APP_PORT });
+    await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: 2_222 });
+    await reviews.send({ act: "listenPlain", address: "::", port: APP_PORT });
     for (const address of ["127.0.0.1", "::1"]) {
       for (const port of [15_001, 15_101, 15_102])
-        await agent.ask({ act: "listenRedirected", address, port });
+        await agent.send({ act: "listenRedirected", address, port });
     }
-    await agent.ask({ act: "listenRedirected", address: "::", port: 15_006 });
+    await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
     // Stands in for SSH: open before conntrack ever looks.
     expect(
-      await peer.ask<string>({ act: "hold", name: "ssh", address: HOST.ip, port: 2_222 }),
+      await peer.send<string>({ act: "hold", name: "ssh", address: HOST.ip, port: 2_222 }),
     ).toBe("connected");
     before = await lab.dump();
     expect(await applyRedirect(planned(backend), lab.runner)).toEqual({
@@ -79,7 +79,7 @@ function suite(backend: Backend): void {
           `IRONMESH_${chain.toUpperCase()}`,
         ];
   const survives = async (text: string): Promise<void> => {
-    expect(await peer.ask<string>({ act: "exchange", name: "ssh", text })).toBe(text);
+    expect(await peer.send<string>({ act: "exchange", name: "ssh", text })).toBe(text);
   };
 
   test("a session that was open before lives on, and applying the same plan again changes nothing", async () => {
@@ -97,7 +97,7 @@ function suite(backend: Backend): void {
     const all = await Promise.all([
       dial(reviews, VIP4, 80, 500),
       dial(ratings, VIP4, 80, 500),
-      dial(stranger, VIP4, 80, 100),
+      dial(unmanaged, VIP4, 80, 100),
       dial(reviews, VIP6, 80, 50),
     ]);
     expect(all.map((outcome) => outcome["connected"])).toEqual([500, 500, 100, 50]);
@@ -116,19 +116,19 @@ function suite(backend: Backend): void {
 
   test("a listener dialled directly is told apart, by whichever address", async () => {
     const dials: [Actor, string, number][] = [
-      [stranger, "127.0.0.1", 15_101],
-      [stranger, HOST.ip, 15_101],
-      [stranger, HOST.ip6, 15_101],
-      [stranger, "::1", 15_102],
+      [unmanaged, "127.0.0.1", 15_101],
+      [unmanaged, HOST.ip, 15_101],
+      [unmanaged, HOST.ip6, 15_101],
+      [unmanaged, "::1", 15_102],
       [peer, HOST.ip, 15_102],
       [peer, HOST.ip6, 15_001],
     ];
-    for (const [who, address, port] of dials) {
-      expect(await dial(who, address, port)).toEqual({ connected: 1 });
+    for (const [actor, address, port] of dials) {
+      expect(await dial(actor, address, port)).toEqual({ connected: 1 });
       const what = `15006 <- ${address}:${port}`;
       expect(await eventually(async () => (await seen())[what] === 1, 1_000)).toBe(true);
     }
-    expect(await dial(stranger, VIP4, 15_101)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, VIP4, 15_101)).toEqual({ connected: 1 });
     expect(
       await eventually(async () => (await seen())[`15001 <- ${VIP4}:15101`] === 1, 1_000),
     ).toBe(true);
@@ -137,7 +137,7 @@ function suite(backend: Backend): void {
   test("a workload's port is redirected for other hosts and for this one; the agent reaches the app itself", async () => {
     await dial(peer, HOST.ip, APP_PORT);
     await dial(peer, HOST.ip6, APP_PORT);
-    for (const address of ["127.0.0.1", "::1", HOST.ip]) await dial(stranger, address, APP_PORT);
+    for (const address of ["127.0.0.1", "::1", HOST.ip]) await dial(unmanaged, address, APP_PORT);
     const wanted = [
       `15006 <- ${HOST.ip}:${APP_PORT}`,
       `15006 <- ${HOST.ip6}:${APP_PORT}`,
@@ -148,13 +148,13 @@ function suite(backend: Backend): void {
       1_000,
     );
     expect(Object.keys(await seen())).toEqual(expect.arrayContaining(wanted));
-    expect((await reviews.ask<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
+    expect((await reviews.send<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
     expect(await dial(agent, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
   });
 
   test("an endpoint comes and goes as one element, with no rule touched", async () => {
-    await peer.ask({ act: "listenPlain", address: "::", port: 7_100 });
-    expect(await dial(stranger, PEER.ip, 7_100)).toEqual({ connected: 1 });
+    await peer.send({ act: "listenPlain", address: "::", port: 7_100 });
+    expect(await dial(unmanaged, PEER.ip, 7_100)).toEqual({ connected: 1 });
     expect(Object.keys(await seen())).not.toContain(`15001 <- ${PEER.ip}:7100`);
     const both = [
       [PEER.ip, 7_100],
@@ -165,37 +165,37 @@ function suite(backend: Backend): void {
       value: undefined,
     });
     for (const [address] of both) {
-      await dial(stranger, address, 7_100);
+      await dial(unmanaged, address, 7_100);
       expect(
         await eventually(async () => (await seen())[`15001 <- ${address}:7100`] === 1, 1_000),
       ).toBe(true);
       // So does what a socket sends that is bound to a device.
-      expect(await ratings.ask<string>({ act: "bound", address, port: 7_100 })).toBe("accepted");
+      expect(await ratings.send<string>({ act: "bound", address, port: 7_100 })).toBe("accepted");
       expect((await seen())[`15102 <- ${address}:7100`]).toBe(1);
     }
     expect(await updateEndpoints(backend.backend, { add: [], remove: both }, lab.runner)).toEqual({
       ok: true,
       value: undefined,
     });
-    await dial(stranger, PEER.ip, 7_100);
+    await dial(unmanaged, PEER.ip, 7_100);
     expect((await seen())[`15001 <- ${PEER.ip}:7100`]).toBe(1);
     expect(await redirectStatus(planned(backend), lab.runner)).toEqual({ ok: true, value: [] });
   });
 
   test("with the agent gone, another user on its ports gets no connection", async () => {
-    const nobody = "15103";
+    const freePort = "15103";
     expect(
-      await stranger.ask<string>({
+      await unmanaged.send<string>({
         act: "listenPlain",
         address: "127.0.0.1",
-        port: Number(nobody),
+        port: Number(freePort),
       }),
     ).toBe("listening");
     const plan = planned(backend, {
       workloads: [
         {
           name: "default/reviews",
-          outboundPort: Number(nobody),
+          outboundPort: Number(freePort),
           owner: { is: "uid", uid: REVIEWS_UID },
           appPorts: [APP_PORT],
         },
@@ -204,7 +204,7 @@ function suite(backend: Backend): void {
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
     const outcome = await dial(reviews, VIP4, 80);
     expect(outcome["connected"]).toBeUndefined();
-    expect((await stranger.ask<Seen>({ act: "seen" }))[`accepted ${nobody}`]).toBeUndefined();
+    expect((await unmanaged.send<Seen>({ act: "seen" }))[`accepted ${freePort}`]).toBeUndefined();
     // It is the guard that does it: without, the stranger would be answered.
     await lab.runner.run(flush("guard"));
     expect(await dial(reviews, VIP4, 80)).toEqual({ connected: 1 });
@@ -219,7 +219,7 @@ function suite(backend: Backend): void {
     });
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
     await survives("in mode all");
-    await peer.ask({ act: "listenPlain", address: "::", port: 7_101 });
+    await peer.send({ act: "listenPlain", address: "::", port: 7_101 });
     await dial(reviews, PEER.ip, 7_100);
     expect(
       await eventually(async () => (await seen())[`15101 <- ${PEER.ip}:7100`] === 1, 1_000),

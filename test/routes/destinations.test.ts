@@ -39,15 +39,18 @@ function keyed(mesh: DocumentMesh): unknown {
       const end = new TextEnd().attach(stream);
       end.onText = () => end.send(ok(address));
     });
-  const ask = (more: string): string => {
+  const send = (more: string): string => {
     const client = mesh.dial("out.example", 80);
     client.send(`${request}${more}\r\n`);
     mesh.clock.pass(50);
     return client.text;
   };
-  const cookie = /set-cookie: .*?(;.*)/.exec(ask(""))?.[1];
-  const places = Array.from({ length: 20 }, () => ask("cookie: user=ann\r\n").split("\r\n\r\n")[1]);
-  return [cookie, new Set(places).size];
+  const cookie = /set-cookie: .*?(;.*)/.exec(send(""))?.[1];
+  const endpoints = Array.from(
+    { length: 20 },
+    () => send("cookie: user=ann\r\n").split("\r\n\r\n")[1],
+  );
+  return [cookie, new Set(endpoints).size];
 }
 
 /** In which order endpoints are asked. */
@@ -62,7 +65,7 @@ function order(mesh: DocumentMesh): unknown {
 }
 
 /** Responses to six clients at once, of a slow server. */
-function crowd(mesh: DocumentMesh): unknown {
+function concurrentClients(mesh: DocumentMesh): unknown {
   const seen = serve(mesh, 80, () => undefined);
   const clients = Array.from({ length: 6 }, () => mesh.dial("out.example", 80));
   for (const client of clients) client.send(GET);
@@ -74,12 +77,12 @@ function crowd(mesh: DocumentMesh): unknown {
 const failing =
   (status: number) =>
   (mesh: DocumentMesh): unknown => {
-    let asked = 0;
+    let requests = 0;
     for (const address of ADDRESSES)
       mesh.fabric.host(address).listen(80, (stream) => {
         const end = new TextEnd().attach(stream);
         end.onText = () => {
-          asked++;
+          requests++;
           if (status === 0) stream.reset();
           else end.send(`HTTP/1.1 ${status} X\r\ncontent-length: 0\r\n\r\n`);
         };
@@ -88,10 +91,10 @@ const failing =
       mesh.dial("out.example", 80).send(GET.replace("GET", "POST"));
       mesh.clock.pass(20);
     }
-    return asked;
+    return requests;
   };
 
-const heard = (mesh: DocumentMesh): unknown => {
+const receivedBytes = (mesh: DocumentMesh): unknown => {
   const seen = serve(mesh, 5000, () => undefined);
   mesh.dial("out.example", 5000).send("hello");
   mesh.clock.pass(100);
@@ -115,12 +118,12 @@ const CASES: readonly (readonly [
   [{ loadBalancer: { simple: "ROUND_ROBIN" } }, order],
   [hash({ httpHeaderName: "x-user" }), keyed],
   [hash({ httpCookie: { name: "user", ttl: "9s", path: "/a", attributes } }), keyed],
-  [tcp({ maxConnections: 2 }), crowd, 1],
+  [tcp({ maxConnections: 2 }), concurrentClients, 1],
   [tcp({ idleTimeout: "1s" }), (mesh) => lifeOf(mesh, 1_500), 1],
   [tcp({ maxConnectionDuration: "1s" }), (mesh) => lifeOf(mesh, 300), 1],
   [http({ maxRequestsPerConnection: 2 }), connectionsFor, 1],
-  [http({ h2UpgradePolicy: "UPGRADE", maxConcurrentStreams: 2 }), crowd, 1],
-  [http({ h2UpgradePolicy: "UPGRADE", useClientProtocol: true }), crowd, 1],
+  [http({ h2UpgradePolicy: "UPGRADE", maxConcurrentStreams: 2 }), concurrentClients, 1],
+  [http({ h2UpgradePolicy: "UPGRADE", useClientProtocol: true }), concurrentClients, 1],
   [outlier({ consecutive5xxErrors: 2 }), failing(500)],
   [outlier({ consecutive5xxErrors: 0, consecutiveGatewayErrors: 2 }), failing(503)],
   [outlier({ outlierDetectionHttpErrorCodes: [404] }), failing(404)],
@@ -128,8 +131,8 @@ const CASES: readonly (readonly [
     outlier({ splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 7 }),
     failing(0),
   ],
-  [{ proxyProtocol: { version: "V2" } }, heard, 1],
-  [{ tunnel: { protocol: "POST", targetHost: "db.example", targetPort: 443 } }, heard, 1],
+  [{ proxyProtocol: { version: "V2" } }, receivedBytes, 1],
+  [{ tunnel: { protocol: "POST", targetHost: "db.example", targetPort: 443 } }, receivedBytes, 1],
 ];
 
 /** A section that nothing is left of would ask for something else. */
@@ -165,7 +168,7 @@ test("each field of a traffic policy changes what a client or a server gets", ()
 
 test("a bound of 0 is none", () => {
   const served = (policy: Policy): unknown =>
-    crowd(meshWith(JSON.stringify(policy), ADDRESSES.slice(0, 1)));
+    concurrentClients(meshWith(JSON.stringify(policy), ADDRESSES.slice(0, 1)));
   const one = { connectionPool: { tcp: { maxConnections: 1 } } };
   for (const [none, some] of [
     [tcp({ maxConnections: 0 }), one],

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { virtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { fieldsOf, without } from "../support/base/schema-fields.ts";
-import { type PlacedRow, readRows } from "../support/base/table-sections.ts";
+import { readRows, type TableRow } from "../support/base/table-sections.ts";
 import { wrongIn } from "../support/policy/route-expectation.ts";
 import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
 
@@ -24,7 +24,7 @@ const FIELDS = fieldsOf(virtualServiceSpec).filter(
 );
 
 interface Section {
-  readonly rows: readonly PlacedRow[];
+  readonly rows: readonly TableRow[];
   readonly resources: readonly ResourceDocument[];
 }
 const sections = readdirSync(import.meta.dirname)
@@ -41,7 +41,7 @@ const isTrue = ({ rows, resources }: Section): boolean => {
   const host = new RouteHost(resources);
   return rows.every((one) => {
     const { "apps receive": apps = "", "client receives": client = "" } = one.row;
-    return wrongIn({ apps, client }, host.ask(one)) === undefined;
+    return wrongIn({ apps, client }, host.send(one)) === undefined;
   });
 };
 

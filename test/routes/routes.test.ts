@@ -16,7 +16,7 @@ describe.each(readdirSync(HERE).filter((name) => name.endsWith(".md") && name !=
       const wrong: string[] = [];
       for (const one of cases) {
         const { case: name, "apps receive": apps = "", "client receives": client = "" } = one.row;
-        const difference = wrongIn({ apps, client }, host.ask(one));
+        const difference = wrongIn({ apps, client }, host.send(one));
         if (difference !== undefined) wrong.push(`${file}:${one.line} ${name}: ${difference}`);
       }
       expect(wrong).toEqual([]);

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
 import { type Claim, STATUSES } from "../../agent/membership/claim.ts";
-import { type Letter, readLetter, writeLetter } from "../../agent/membership/codec.ts";
+import { decodePacket, encodePacket, type GossipPacket } from "../../agent/membership/codec.ts";
 import { Keyring } from "../../agent/membership/keyring.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
@@ -19,11 +19,11 @@ class LoneMember {
   /** These answer neither this member nor its thirds. */
   readonly dead = new Set<string>();
   /** These answer only the thirds. */
-  readonly walled = new Set<string>();
+  readonly firewalled = new Set<string>();
   /** As thirds, these report every member as silent. */
   readonly liars = new Set<string>();
   /** As the member reported it. */
-  readonly lowered = new Set<string>();
+  readonly markedDown = new Set<string>();
   readonly timers = new Set<object>();
   readonly pinged: string[] = [];
 
@@ -41,20 +41,21 @@ class LoneMember {
         keyring: Object.assign(new Keyring([], randomBytes), { seal: same, open: same }),
         heartbeats: {
           portFor: () => 1,
-          follow: ({ awaited }) => {
-            for (const { name } of awaited) clock.after(5, () => this.swim.heartbeatHeard(name));
+          update: ({ awaited }) => {
+            for (const { name } of awaited) clock.after(5, () => this.swim.heartbeatReceived(name));
           },
           isNeighbour: () => true,
         },
         net: {
           send: ({ name }, bytes) => {
-            const answer = this.#answer(name, bytes);
-            if (answer !== undefined) clock.after(1, () => this.swim.receive(answer));
+            const reply = this.#reply(name, bytes);
+            if (reply !== undefined) clock.after(1, () => this.swim.receive(reply));
           },
-          ask: ({ name }, bytes, told) => clock.after(1, () => told(this.#answer(name, bytes))),
+          request: ({ name }, bytes, onReply) =>
+            clock.after(1, () => onReply(this.#reply(name, bytes))),
         },
         isCalled: (name) => !name.endsWith("7"),
-        onChange: ({ name, isDown }) => this.lowered[isDown ? "add" : "delete"](name),
+        onChange: ({ name, isDown }) => this.markedDown[isDown ? "add" : "delete"](name),
         onOwnClock() {},
       },
     );
@@ -64,11 +65,11 @@ class LoneMember {
 
   list(others: readonly MemberAddress[]): void {
     const roster = Roster.of([...others, { name: SELF, address: "10.0.0.9", port: 1 }]);
-    for (const name of this.swim.setMembers(roster)) this.lowered.delete(name);
+    for (const name of this.swim.setMembers(roster)) this.markedDown.delete(name);
   }
 
-  hear(claim: Claim): void {
-    this.swim.receive(writeLetter({ message: { is: "gossip", from: claim.by }, claims: [claim] }));
+  receiveClaim(claim: Claim): void {
+    this.swim.receive(encodePacket({ message: { is: "gossip", from: claim.by }, claims: [claim] }));
   }
 
   /** As `meshctl members` shows it. */
@@ -82,17 +83,17 @@ class LoneMember {
     return { cancel: () => void this.timers.delete(timer) };
   }
 
-  #answer(from: string, bytes: Uint8Array): Uint8Array | undefined {
-    const { message } = readLetter(bytes) as Letter;
+  #reply(from: string, bytes: Uint8Array): Uint8Array | undefined {
+    const { message } = decodePacket(bytes) as GossipPacket;
     if (message.is === "ping") this.pinged.push(from);
-    if (this.dead.has(from) || this.walled.has(from)) return undefined;
-    const say = (answer: Letter["message"]) => writeLetter({ message: answer, claims: [] });
-    if (message.is === "exchange") return say({ is: "exchange", from });
+    if (this.dead.has(from) || this.firewalled.has(from)) return undefined;
+    const encode = (reply: GossipPacket["message"]) => encodePacket({ message: reply, claims: [] });
+    if (message.is === "exchange") return encode({ is: "exchange", from });
     if (message.is === "ping")
-      return say({ is: "ack", nonce: message.nonce, from, isLeaving: false });
+      return encode({ is: "ack", nonce: message.nonce, from, isLeaving: false });
     if (message.is !== "ping_for_me") return undefined;
     const isMissed = this.dead.has(message.to) || this.liars.has(from);
-    return say({ ...message, is: isMissed ? "no_answer" : "relayed", from });
+    return encode({ ...message, is: isMissed ? "no_answer" : "relayed", from });
   }
 }
 
@@ -102,15 +103,15 @@ test.each([6, 100, 300])("among %d, a move ends a member's old state, and says s
   const [back, gone] = [...new Set(member.pinged)] as [string, string];
   const by = member.pinged.find((name) => name !== back && name !== gone) as string;
   member.dead.add(back).add(gone);
-  for (const name of member.dead) member.hear({ name, status: "dead", incarnation: 0, by });
+  for (const name of member.dead) member.receiveClaim({ name, status: "dead", incarnation: 0, by });
   member.clock.pass(3_000);
-  expect(member.lowered).toEqual(member.dead);
+  expect(member.markedDown).toEqual(member.dead);
   member.dead.delete(back);
   const moved = listOf(others, "10.0.0.2").filter(({ name }) => name === back || name === gone);
   member.list([...listOf(others), ...moved]);
-  expect(member.lowered).toEqual(member.down);
+  expect(member.markedDown).toEqual(member.down);
   member.clock.pass(3_000);
-  expect([member.lowered, member.down]).toEqual([member.dead, member.dead]);
+  expect([member.markedDown, member.down]).toEqual([member.dead, member.dead]);
 });
 
 test("a young member does not lower a host behind a firewall on the word of one liar", () => {
@@ -120,10 +121,10 @@ test("a young member does not lower a host behind a firewall on the word of one 
     const by = member.pinged[0] as string;
     const name = by === "vm-0" ? "vm-1" : "vm-0";
     member.liars.add(by);
-    member.walled.add(name);
-    member.hear({ name, status: "dead", incarnation: 0, by });
+    member.firewalled.add(name);
+    member.receiveClaim({ name, status: "dead", incarnation: 0, by });
     member.clock.pass(600);
-    if (member.lowered.size > 0) fooled.push(seed);
+    if (member.markedDown.size > 0) fooled.push(seed);
   }
   expect(fooled).toEqual([]);
 });
@@ -136,7 +137,7 @@ test("a pool that grows and shrinks past 32 and 256 members amid rumours leaves 
   const anyName = (): string => `vm-${below(1 + swim.size)}`;
   const accuse = (): void => {
     const status = STATUSES[below(STATUSES.length)] as Claim["status"];
-    member.hear({ name: anyName(), status, incarnation: below(4), by: anyName() });
+    member.receiveClaim({ name: anyName(), status, incarnation: below(4), by: anyName() });
   };
   const steps = [
     () => member.list(listOf(sizes[below(sizes.length)] as number, `10.0.0.${1 + below(2)}`)),
@@ -151,11 +152,11 @@ test("a pool that grows and shrinks past 32 and 256 members amid rumours leaves 
   for (let i = 0; i < 600; i++) {
     steps[below(steps.length)]?.();
     clock.pass(below(100));
-    expect(member.lowered).toEqual(member.down);
+    expect(member.markedDown).toEqual(member.down);
   }
   // New names: the scripted members never refute, so their suspicions would last.
   member.list(listOf(5).map((one) => ({ ...one, name: `new-${one.name}` })));
   clock.pass(700_000);
-  expect(member.lowered.size).toBe(0);
+  expect(member.markedDown.size).toBe(0);
   expect(member.timers.size).toBe(2); // the next probe and the next exchange
 });

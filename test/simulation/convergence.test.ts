@@ -94,7 +94,7 @@ async function run(seed: number): Promise<SimulatedMesh> {
     await world.pass(world.random.unit() * 300);
   }
   await world.startServer();
-  world.network.isNasty = false;
+  world.network.injectsFaults = false;
   await world.apply([0, 1, 2, 3].map((i) => route(`app-${i}`, 10_000 + seed)));
   return world;
 }
@@ -121,7 +121,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
 
 test("an agent whose compiler refuses a version keeps the last good one until the next, and says why", async () => {
   const world = await SimulatedMesh.start(7, 3);
-  world.network.isNasty = false;
+  world.network.injectsFaults = false;
   await world.apply([workload("app-0", ["vm-0"])]);
   await world.pass(1_000);
   const good = (await world.position()).version;
@@ -129,8 +129,8 @@ test("an agent whose compiler refuses a version keeps the last good one until th
   await world.pass(1_000);
   const versions = () => world.agents.map(({ plane }) => plane?.position.version);
   expect(versions()).toEqual([good + 1, good, good + 1]);
-  const told = world.hub?.statuses().find(({ host }) => host === "vm-1");
-  expect(told?.nack).toMatchObject({ version: good + 1, reasons: ["spec: not with this agent"] });
+  const status = world.hub?.statuses().find(({ host }) => host === "vm-1");
+  expect(status?.nack).toMatchObject({ version: good + 1, reasons: ["spec: not with this agent"] });
   await world.apply([route("app-0", 60)]);
   await world.pass(1_000);
   expect(versions()).toEqual([good + 2, good + 2, good + 2]);
@@ -139,7 +139,7 @@ test("an agent whose compiler refuses a version keeps the last good one until th
 
 test("a change reaches every agent within the link's delay, and a dead server is noticed within 3 s", async () => {
   const world = await SimulatedMesh.start(11, 5);
-  world.network.isNasty = false;
+  world.network.injectsFaults = false;
   await world.pass(1_000);
   await world.apply([workload("app-0", ["vm-0"])]);
   await world.pass(200);

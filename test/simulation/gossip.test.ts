@@ -1,7 +1,7 @@
 // Seeded pools of gossiping members on virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and GOSSIP_LARGE_SEEDS choose others; all 100
 // large ones take an hour of one core (docs/development/test-status.md says when they were last run).
 import { expect, test } from "bun:test";
-import { writeLetter } from "../../agent/membership/codec.ts";
+import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
@@ -63,7 +63,7 @@ for (const restMs of [0, 30_000])
       const victim = pool.pick();
       victim.crash();
       const others = pool.nodes.filter((node) => node !== victim);
-      windows.push(pool.msUntil(() => others.every((n) => n.lowered.has(victim.name)), 10_000));
+      windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
     }
     windows.sort((a, b) => a - b);
     expect(windows[20]).toBeLessThanOrEqual(1_100);
@@ -82,7 +82,7 @@ test("a host whose agent was started anew, and that loses power soon after, is f
     pool.clock.pass(3_000);
     victim.crash();
     const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.lowered.has(victim.name)), 20_000));
+    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
   }
   windows.sort((a, b) => a - b);
   expect(windows[10]).toBeLessThanOrEqual(1_200);
@@ -92,12 +92,12 @@ test("a host whose agent was started anew, and that loses power soon after, is f
 test("where half of the members are of an earlier version, a host that loses power is found as soon", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
-    const pool = sixMembers(seed, { oldOnes: 2 });
+    const pool = sixMembers(seed, { oldVersionEvery: 2 });
     pool.clock.pass(30_000);
     const victim = pool.pick();
     victim.crash();
     const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.lowered.has(victim.name)), 10_000));
+    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
   }
   windows.sort((a, b) => a - b);
   expect(windows[10]).toBeLessThanOrEqual(1_100);
@@ -113,7 +113,7 @@ test("where everybody is away for up to 0.4 s again and again, the dead is found
     const victim = pool.pick();
     victim.crash();
     const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.lowered.has(victim.name)), 20_000));
+    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
   }
   windows.sort((a, b) => a - b);
   expect(windows[15]).toBeLessThanOrEqual(3_000);
@@ -135,7 +135,7 @@ test("a member whose sending is cut is found as one that lost power is", () => {
   const pool = sixMembers(4);
   const [mute, ...others] = pool.nodes;
   for (const other of others) pool.cuts.add(`${mute?.name}>${other.name}`);
-  const ms = pool.msUntil(() => others.every((n) => n.lowered.has(mute?.name ?? "")), 10_000);
+  const ms = pool.msUntil(() => others.every((n) => n.markedDown.has(mute?.name ?? "")), 10_000);
   expect(ms).toBeLessThan(1_500);
   pool.cuts.clear();
   expect(pool.msUntil(() => pool.disagreement() === undefined, 10_000)).toBeLessThan(5_000);
@@ -146,9 +146,9 @@ test("where only two do not reach each other, they lower each other, and nobody 
   const [a, b, ...others] = pool.nodes;
   pool.cuts.add(`${a?.name}>${b?.name}`);
   pool.clock.pass(8_000);
-  expect([...(a?.lowered.keys() ?? [])]).toEqual(["vm-1"]);
-  expect([...(b?.lowered.keys() ?? [])]).toEqual(["vm-0"]);
-  for (const other of others) expect(other.lowered.size).toBe(0);
+  expect([...(a?.markedDown.keys() ?? [])]).toEqual(["vm-1"]);
+  expect([...(b?.markedDown.keys() ?? [])]).toEqual(["vm-0"]);
+  for (const other of others) expect(other.markedDown.size).toBe(0);
   for (const node of pool.nodes)
     for (const view of node.views) expect(view.status === "dead").toBe(false);
 });
@@ -166,10 +166,10 @@ test("a hostile member with the keys lowers nobody by what it says, and adds nob
       { name: "vm-99", status: "alive", incarnation: 1, by } as const,
     ];
     const message = { is: "gossip", from: hostile?.name ?? "" } as const;
-    const sealed = keyring.seal(writeLetter({ message, claims })) ?? new Uint8Array();
+    const sealed = keyring.seal(encodePacket({ message, claims })) ?? new Uint8Array();
     for (const other of others) other.swim?.receive(sealed);
     pool.clock.pass(50);
-    for (const other of others) expect(other.lowered.size).toBe(0);
+    for (const other of others) expect(other.markedDown.size).toBe(0);
   }
   for (const node of pool.nodes) expect(node.views.some((v) => v.name === "vm-99")).toBe(false);
 });
@@ -189,12 +189,12 @@ test("forged answers for a dead member do not keep it up: an answer needs the no
     const claims = [
       { name: message.from, status: "alive", incarnation: round, by: message.from } as const,
     ];
-    const sealed = keyring.seal(writeLetter({ message, claims })) ?? new Uint8Array();
+    const sealed = keyring.seal(encodePacket({ message, claims })) ?? new Uint8Array();
     for (const other of others) other.swim?.receive(sealed);
     pool.clock.pass(50);
   }
-  expect(hostile?.lowered.has("vm-1")).toBe(true);
-  for (const other of others) expect(other.lowered.has("vm-1")).toBe(true);
+  expect(hostile?.markedDown.has("vm-1")).toBe(true);
+  for (const other of others) expect(other.markedDown.has("vm-1")).toBe(true);
 });
 
 test("a member that was stopped, answered late and then lost power is found as soon as any other", () => {
@@ -207,7 +207,7 @@ test("a member that was stopped, answered late and then lost power is found as s
     victim?.thaw();
     pool.clock.pass(2_000);
     victim?.crash();
-    windows.push(pool.msUntil(() => others.every((n) => n.lowered.has("vm-0")), 10_000));
+    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has("vm-0")), 10_000));
   }
   windows.sort((a, b) => a - b);
   expect(windows[10]).toBeLessThanOrEqual(1_200);
@@ -219,13 +219,13 @@ test("a member that was stopped for a while accuses nobody when it goes on, and 
   const [sleeper, leaver, ...others] = pool.nodes;
   sleeper?.freeze();
   pool.clock.pass(4_000);
-  for (const other of others) expect(other.lowered.has("vm-0")).toBe(true);
+  for (const other of others) expect(other.markedDown.has("vm-0")).toBe(true);
   sleeper?.thaw();
   pool.clock.pass(2_000);
-  expect(pool.nodes.flatMap((node) => [...node.lowered.keys()])).toEqual([]);
+  expect(pool.nodes.flatMap((node) => [...node.markedDown.keys()])).toEqual([]);
   leaver?.swim?.leave();
   pool.clock.pass(500);
-  for (const other of others) expect([...other.lowered.keys()]).toEqual(["vm-1"]);
+  for (const other of others) expect([...other.markedDown.keys()]).toEqual(["vm-1"]);
 });
 
 test("a host whose clock is ten minutes off gets no traffic within a second or two, and gets it again once its clock is set", () => {
@@ -234,14 +234,14 @@ test("a host whose clock is ten minutes off gets no traffic within a second or t
       const pool = sixMembers(seed);
       const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
       wrong.clockAheadMs = aheadMs;
-      const isLowered = () => others.every(({ lowered }) => lowered.has("vm-0"));
+      const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
       expect(pool.msUntil(isLowered, 10_000)).toBeLessThanOrEqual(2_000);
       expect(Math.round((wrong.knownAheadMs ?? 0) / 60_000)).toBe(aheadMs / 60_000);
       const seen = others[0]?.views.find(({ name }) => name === "vm-0");
       expect(Math.round((seen?.clockAheadMs ?? 0) / 60_000)).toBe(aheadMs / 60_000);
       pool.clock.pass(20_000);
       expect(isLowered()).toBe(true);
-      expect(pool.nodes.map(({ lowered }) => lowered.size)).toEqual([0, 1, 1, 1, 1, 1]);
+      expect(pool.nodes.map(({ markedDown: lowered }) => lowered.size)).toEqual([0, 1, 1, 1, 1, 1]);
       wrong.clockAheadMs = 0;
       expect(pool.msUntil(() => pool.disagreement() === undefined, 10_000)).toBeLessThan(3_000);
       expect(wrong.knownAheadMs).toBeUndefined();
@@ -253,7 +253,7 @@ test("where half of the clocks are wrong, or all but one, nobody who is right is
   const pool = sixMembers(11);
   for (const node of pool.nodes.slice(0, 3)) node.clockAheadMs = 3_600_000;
   pool.clock.pass(10_000);
-  for (const node of pool.nodes) expect(node.lowered.size).toBe(0);
+  for (const node of pool.nodes) expect(node.markedDown.size).toBe(0);
 });
 
 test("a large pool learns from one member's word that its clock is off, and that it is right again", () => {
@@ -267,12 +267,12 @@ test("a large pool learns from one member's word that its clock is off, and that
   pool.clock.pass(20_000);
   const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
   wrong.clockAheadMs = -600_000;
-  const isLowered = () => others.every(({ lowered }) => lowered.has("vm-0"));
+  const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
   // Its readings are of the members it asked last: six seconds' worth.
   expect(pool.msUntil(isLowered, 30_000)).toBeLessThan(10_000);
   wrong.clockAheadMs = 0;
   expect(
-    pool.msUntil(() => others.every(({ lowered }) => lowered.size === 0), 30_000),
+    pool.msUntil(() => others.every(({ markedDown: lowered }) => lowered.size === 0), 30_000),
   ).toBeLessThan(10_000);
 }, 60_000);
 
@@ -282,7 +282,7 @@ test("60 members find a death within 1.8 s, and stay quiet when all of them are 
   pool.clock.pass(20_000);
   const [victim, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
   victim.crash();
-  const isOut = (): boolean => others.every(({ lowered }) => lowered.has(victim.name));
+  const isOut = (): boolean => others.every(({ markedDown: lowered }) => lowered.has(victim.name));
   expect(pool.msUntil(isOut, 10_000)).toBeLessThanOrEqual(1_800);
   for (const node of others) node.starve(700, 600);
   pool.clock.pass(5_000);
@@ -343,9 +343,9 @@ test("where a whole rack loses power, the others find all of it out within 3 s",
     const [rack, others] = [pool.nodes.slice(0, 20), pool.nodes.slice(20)];
     for (const node of rack) node.crash();
     const areOut = (node: SimulatedNode): boolean =>
-      rack.every(({ name }) => node.lowered.has(name));
+      rack.every(({ name }) => node.markedDown.has(name));
     expect(pool.msUntil(() => others.every(areOut), 10_000)).toBeLessThanOrEqual(3_000);
-    expect(others.every(({ lowered }) => lowered.size === rack.length)).toBe(true);
+    expect(others.every(({ markedDown: lowered }) => lowered.size === rack.length)).toBe(true);
   }
 });
 
@@ -364,7 +364,7 @@ test("a pool at rest sends a few heartbeats a member and second, and a datagram;
   const sent = pool.datagrams;
   const refused = node?.swim?.refused ?? 0;
   const message = { is: "ping", nonce: 1, from: "stranger", to: "vm-0" } as const;
-  node?.swim?.receive(pool.keyring().seal(writeLetter({ message, claims: [] })) as Uint8Array);
+  node?.swim?.receive(pool.keyring().seal(encodePacket({ message, claims: [] })) as Uint8Array);
   node?.swim?.receive(Uint8Array.of(1, 2, 3));
   expect(node?.swim?.refused).toBe(refused + 2);
   expect(pool.datagrams).toBe(sent);

@@ -1,35 +1,35 @@
 // What a member of the gossip pool can do that lies: it has the keys, so it can write in anybody's name, and it reads what it is sent.
 import { expect, test } from "bun:test";
 import type { Claim } from "../../agent/membership/claim.ts";
-import { type Message, readLetter, writeLetter } from "../../agent/membership/codec.ts";
+import { decodePacket, encodePacket, type Message } from "../../agent/membership/codec.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 type Nodes = [SimulatedNode, SimulatedNode, SimulatedNode, ...SimulatedNode[]];
 
 function forge(pool: SimulatedPool, to: SimulatedNode, message: Message, claims: Claim[] = []) {
-  to.swim?.receive(pool.keyring().seal(writeLetter({ message, claims })) ?? new Uint8Array());
+  to.swim?.receive(pool.keyring().seal(encodePacket({ message, claims })) ?? new Uint8Array());
 }
 
 test("a member that is asked to look for another cannot answer in its name", () => {
   const pool = new SimulatedPool({ members: 6, seed: 1, loss: 0, delayMaxMs: 2 });
   pool.clock.pass(5_000);
-  const [asker, subject, hostile] = pool.nodes as Nodes;
+  const [prober, subject, hostile] = pool.nodes as Nodes;
   const keyring = pool.keyring();
   let forged = 0;
   const { swim } = hostile;
   if (swim === undefined) throw new Error("it has not started");
   const receive = swim.receive.bind(swim);
   swim.receive = (datagram) => {
-    const letter = readLetter(keyring.open(datagram) ?? new Uint8Array());
-    if (letter?.message.is !== "ping_for_me") return receive(datagram);
-    const { nonce, from, to } = letter.message;
+    const packet = decodePacket(keyring.open(datagram) ?? new Uint8Array());
+    if (packet?.message.is !== "ping_for_me") return receive(datagram);
+    const { nonce, from, to } = packet.message;
     const node = pool.nodes.find(({ name }) => name === from);
     if (node !== undefined) forge(pool, node, { is: "ack", nonce, from: to, isLeaving: true });
     forged++;
   };
   for (let round = 0; round < 20; round++) {
     // Some packets are lost: that is when others are asked.
-    pool.cuts.add(`${asker.name}>${subject.name}`);
+    pool.cuts.add(`${prober.name}>${subject.name}`);
     for (let step = 0; step < 20; step++) {
       pool.clock.pass(50);
       for (const node of pool.nodes)
@@ -60,17 +60,17 @@ test("a quarter of a pool that lies about the time takes nobody out, also where 
 
 test("a host behind a firewall is not taken out because one member calls it dead", () => {
   const pool = new SimulatedPool({ members: 6, seed: 3, loss: 0, delayMaxMs: 2 });
-  const [caller, walled, hostile] = pool.nodes as Nodes;
-  pool.cuts.add(`${caller.name}>${walled.name}`);
-  pool.cuts.add(`${walled.name}>${caller.name}`);
+  const [caller, firewalled, hostile] = pool.nodes as Nodes;
+  pool.cuts.add(`${caller.name}>${firewalled.name}`);
+  pool.cuts.add(`${firewalled.name}>${caller.name}`);
   pool.clock.pass(10_000);
-  expect([...caller.lowered.keys()]).toEqual([]);
+  expect([...caller.markedDown.keys()]).toEqual([]);
   for (const incarnation of [5, 2 ** 32 - 1]) {
-    const claim: Claim = { name: walled.name, status: "dead", incarnation, by: hostile.name };
+    const claim: Claim = { name: firewalled.name, status: "dead", incarnation, by: hostile.name };
     for (const node of pool.nodes) forge(pool, node, { is: "gossip", from: hostile.name }, [claim]);
     for (let step = 0; step < 100; step++) {
       pool.clock.pass(50);
-      expect([...caller.lowered.keys()]).toEqual([]);
+      expect([...caller.markedDown.keys()]).toEqual([]);
     }
   }
 });
@@ -87,6 +87,8 @@ test("a dead host stays out of every balancer while all other agents are restart
       node.start();
       pool.clock.pass(10_000);
     }
-    expect(others.map(({ lowered }) => [...lowered.keys()])).toEqual(others.map(() => [dead.name]));
+    expect(others.map(({ markedDown: lowered }) => [...lowered.keys()])).toEqual(
+      others.map(() => [dead.name]),
+    );
   }
 });

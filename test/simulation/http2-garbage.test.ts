@@ -5,8 +5,8 @@ import { expect, test } from "bun:test";
 import { edgeTurns, REQUESTS_A_TURN } from "../bench/micro/gateway-driver.ts";
 import { STREAMS, turnsOf } from "../bench/micro/http2-driver.ts";
 
-const TURNS_BEFORE = 60;
-const TURNS = 10;
+const WARMUP_ROUNDS = 60;
+const ROUNDS = 10;
 /** What a request may leave: views of what is copied in one piece, scopes of code that is not compiled yet, and what the peers here make. It was
  *  about 50. */
 const OBJECTS_MAX = 7;
@@ -17,21 +17,21 @@ const objectsNow = (): number =>
   Object.values(heapStats().objectTypeCounts).reduce((sum, count) => sum + count, 0);
 
 /** By each request. */
-function objectsLeft(turn: () => void, requestsATurn: number): number {
-  for (let i = 0; i < TURNS_BEFORE; i++) turn();
+function objectsLeft(round: () => void, requestsPerRound: number): number {
+  for (let i = 0; i < WARMUP_ROUNDS; i++) round();
   Bun.gc(true);
   const before = objectsNow();
-  for (let i = 0; i < TURNS; i++) turn();
-  return (objectsNow() - before) / (TURNS * requestsATurn);
+  for (let i = 0; i < ROUNDS; i++) round();
+  return (objectsNow() - before) / (ROUNDS * requestsPerRound);
 }
 
 test.each([
   ["a page, whose answers enter the table of their connection", false],
   ["a gRPC call", true],
 ])("%s leaves the collector no more than a few objects", (_name, isCalls) => {
-  const turn = turnsOf(isCalls);
+  const round = turnsOf(isCalls);
   let left = Number.POSITIVE_INFINITY;
-  for (let i = 0; i < WINDOWS_MAX && left >= OBJECTS_MAX; i++) left = objectsLeft(turn, STREAMS);
+  for (let i = 0; i < WINDOWS_MAX && left >= OBJECTS_MAX; i++) left = objectsLeft(round, STREAMS);
   expect(left).toBeLessThan(OBJECTS_MAX);
 });
 

@@ -1,7 +1,7 @@
 // Pools of more than DENSE_POOL_MAX members, up to 10,000, on virtual time. Every member runs the code that agents run; only sealing is
 // left out, and its bytes are counted.
 import { expect, test } from "bun:test";
-import { writeLetter } from "../../agent/membership/codec.ts";
+import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
@@ -36,7 +36,7 @@ function kill(
   observers = pool.nodes,
 ): number {
   for (const victim of victims) victim.crash();
-  const knows = ({ isUp, lowered }: SimulatedNode): boolean =>
+  const knows = ({ isUp, markedDown: lowered }: SimulatedNode): boolean =>
     !isUp || victims.every(({ name }) => lowered.has(name));
   return pool.msUntil(() => observers.every(knows), 30_000);
 }
@@ -91,23 +91,25 @@ if (isFull)
 
 test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
   const callers = new Set(["vm-1", "vm-2"]);
-  let questions = 0;
+  let lookups = 0;
   const calls = ({ name }: { name: string }): boolean => {
-    if (++questions > 10_000) throw new Error("a member asks without end whom it calls");
+    if (++lookups > 10_000) throw new Error("a member asks without end whom it calls");
     return callers.has(name);
   };
   const pool = poolOf(260, { calls });
   const victim = pool.nodes[0] as SimulatedNode;
   expect(kill(pool, [victim], pool.nodes.slice(1, 3))).toBeLessThan(4_000);
-  const late = pool.nodes.find(({ isUp, lowered }) => isUp && lowered.size === 0) as SimulatedNode;
+  const late = pool.nodes.find(
+    ({ isUp, markedDown: lowered }) => isUp && lowered.size === 0,
+  ) as SimulatedNode;
   expect(late.views.find(({ name }) => name === victim.name)?.status).toBe("dead");
-  expect(pool.nodes.filter(({ lowered }) => lowered.size > 0).length).toBeLessThan(80);
+  expect(pool.nodes.filter(({ markedDown: lowered }) => lowered.size > 0).length).toBeLessThan(80);
   // Each version says so, also one that adds no call. That once made the agent loop until its memory ran out.
   for (const node of pool.nodes) node.swim?.callsChanged();
-  expect(late.lowered.size).toBe(0);
+  expect(late.markedDown.size).toBe(0);
   callers.add(late.name);
   late.swim?.callsChanged();
-  expect(pool.msUntil(() => late.lowered.size === 1, 3_000)).toBeLessThan(3_000);
+  expect(pool.msUntil(() => late.markedDown.size === 1, 3_000)).toBeLessThan(3_000);
   victim.start();
   expect(pool.msUntil(() => pool.disagreement() === undefined, 5_000)).toBeLessThan(3_000);
 });
@@ -121,7 +123,7 @@ test("a host that takes over a dead host's name starts clean", () => {
   pool.clock.pass(5_000);
   expect(kill(pool, [victim])).toBeLessThan(2_000);
   listAs("2");
-  expect(pool.nodes.flatMap(({ lowered }) => [...lowered.keys()])).toEqual([]);
+  expect(pool.nodes.flatMap(({ markedDown: lowered }) => [...lowered.keys()])).toEqual([]);
   expect(pool.nodes[1]?.views.find(({ name }) => name === victim.name)?.status).toBe("unheard");
 });
 
@@ -129,15 +131,18 @@ if (isFull) {
   test("a join and a removal each second do not speed up a large pool", () => {
     const pool = poolOf(600);
     const rest = costOf(pool, 5_000);
-    let turn = 0;
+    let round = 0;
     const churned = costOf(pool, 10_000, () => {
-      const [back, gone] = [pool.nodes[turn], pool.nodes[++turn]] as [SimulatedNode, SimulatedNode];
+      const [back, gone] = [pool.nodes[round], pool.nodes[++round]] as [
+        SimulatedNode,
+        SimulatedNode,
+      ];
       pool.list(pool.roster.changed([back.address], [gone.name]));
       gone.crash();
       if (!back.isUp) back.start();
     });
     expect(churned.packets).toBeLessThan(1.2 * rest.packets);
-    expect(pool.nodes.flatMap(({ lowered }) => [...lowered.keys()])).toEqual([]);
+    expect(pool.nodes.flatMap(({ markedDown: lowered }) => [...lowered.keys()])).toEqual([]);
   }, 300_000);
 
   test("after a fifth of a large pool dies at once, callers know their dead within 8 s", () => {
@@ -148,28 +153,32 @@ if (isFull) {
     const victims = pool.nodes.slice(0, 100);
     for (const victim of victims) victim.crash();
     const knows = (node: SimulatedNode): boolean =>
-      victims.every(({ name }) => !calls(node, name) || node.lowered.has(name));
+      victims.every(({ name }) => !calls(node, name) || node.markedDown.has(name));
     const living = pool.nodes.slice(100);
     expect(pool.msUntil(() => living.every(knows), 30_000)).toBeLessThanOrEqual(8_000);
-    const lowered = living.flatMap((node) => [...node.lowered.keys()]);
+    const lowered = living.flatMap((node) => [...node.markedDown.keys()]);
     expect(lowered.filter((name) => numberOf(name) >= 100)).toEqual([]);
   }, 300_000);
 
   test("a hostile member that calls all others dead lowers none, also none behind a firewall", () => {
     const pool = poolOf(260, { loss: 0, calls: ({ name }) => name === "vm-1" });
-    const [hostile, caller, walled] = pool.nodes as [SimulatedNode, SimulatedNode, SimulatedNode];
+    const [hostile, caller, firewalled] = pool.nodes as [
+      SimulatedNode,
+      SimulatedNode,
+      SimulatedNode,
+    ];
     caller.crash();
-    pool.cuts.add(`${caller.name}>${walled.name}`).add(`${walled.name}>${caller.name}`);
+    pool.cuts.add(`${caller.name}>${firewalled.name}`).add(`${firewalled.name}>${caller.name}`);
     caller.start();
     pool.clock.pass(3_000);
     const by = hostile.name;
     const claims = pool.nodes.map(
       ({ name }) => ({ name, status: "dead", incarnation: 7, by }) as const,
     );
-    caller.swim?.answer(writeLetter({ message: { is: "exchange", from: by }, claims }));
+    caller.swim?.respond(encodePacket({ message: { is: "exchange", from: by }, claims }));
     for (let step = 0; step < 100; step++) {
       pool.clock.pass(100);
-      expect([...caller.lowered.keys()]).toEqual([]);
+      expect([...caller.markedDown.keys()]).toEqual([]);
     }
     expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(30_000);
   }, 300_000);

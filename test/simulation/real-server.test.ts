@@ -55,7 +55,7 @@ afterAll(async () => {
   rmSync(root, { recursive: true });
 });
 
-function ask(path: string, body: unknown): Promise<{ status: number; body: { token: string } }> {
+function post(path: string, body: unknown): Promise<{ status: number; body: { token: string } }> {
   return new Promise((resolve, reject) => {
     const sent = request(
       registry.url + path,
@@ -65,13 +65,15 @@ function ask(path: string, body: unknown): Promise<{ status: number; body: { tok
         ca: [...registry.trustBundle],
         headers: { authorization: `Bearer ${operator}`, "content-type": "application/json" },
       },
-      (answer) => {
+      (response) => {
         let text = "";
-        answer.on("data", (part) => {
+        response.on("data", (part) => {
           text += String(part);
         });
-        answer.on("end", () => resolve({ status: answer.statusCode ?? 0, body: JSON.parse(text) }));
-        answer.on("error", reject);
+        response.on("end", () =>
+          resolve({ status: response.statusCode ?? 0, body: JSON.parse(text) }),
+        );
+        response.on("error", reject);
       },
     );
     sent.on("error", reject);
@@ -80,7 +82,7 @@ function ask(path: string, body: unknown): Promise<{ status: number; body: { tok
 }
 
 async function tokenFor(host: string, serviceAccounts: readonly string[]): Promise<JoinToken> {
-  const made = await ask("/v1/tokens", {
+  const made = await post("/v1/tokens", {
     host,
     serviceAccounts,
     ttlSeconds: 600,
@@ -122,17 +124,17 @@ class TestAgent {
         random: new SeededRandom(1),
         log: SILENT_LOG,
         hostAddresses: () => ["10.0.0.7"],
-        taken: () => [],
+        portConflicts: () => [],
         clearSlots() {},
         slots: new SharedSlots(new ArrayBuffer(64)),
         series: () => [],
         onKeys: ({ identities }) => {
           agent.held = identities.map(({ identity }) => identity);
-          agent.#tell();
+          agent.#notify();
         },
         onSnapshot: (snapshot) => {
           agent.snapshots.push(snapshot);
-          agent.#tell();
+          agent.#notify();
         },
       },
     );
@@ -148,7 +150,7 @@ class TestAgent {
     while (!claim(this)) await new Promise<void>((wake) => this.#changed.add(wake));
   }
 
-  #tell(): void {
+  #notify(): void {
     for (const wake of this.#changed) wake();
     this.#changed.clear();
   }
@@ -183,7 +185,7 @@ test("an agent follows an apply, gets its workload's certificate, and starts aga
   const stateDir = await joined("vm-b", ["default/reviews"]);
   const agent = await TestAgent.start(stateDir);
   await agent.until(({ snapshots }) => snapshots.length > 0);
-  await ask("/v1/apply", { documents: [workload("reviews", "vm-b")] });
+  await post("/v1/apply", { documents: [workload("reviews", "vm-b")] });
   await agent.until(({ snapshots }) => snapshots.at(-1)?.workloads.length === 1);
   await agent.until(({ held }) => held.includes(reviews));
   const last = agent.snapshots.at(-1);
@@ -269,7 +271,11 @@ async function impostor(chain: readonly string[], keyPem: string) {
   server.on("tlsClientError", () => undefined);
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", () => resolve()));
   const { port } = server.address() as AddressInfo;
-  return { url: `https://127.0.0.1:${port}`, told: () => bytes, close: () => server.close() };
+  return {
+    url: `https://127.0.0.1:${port}`,
+    bytesReceived: () => bytes,
+    close: () => server.close(),
+  };
 }
 
 async function leafOf(identity: string) {
@@ -294,7 +300,7 @@ test("who shows the pinned root without having been signed by it never sees the 
   const token = writeJoinToken({ ...(await tokenFor("vm-h", [])), servers: [server.url] });
   const refused = await joinHost(token, stateOf("vm-h"), deps);
   expect(refused.ok).toBe(false);
-  expect(server.told()).toBe(0);
+  expect(server.bytesReceived()).toBe(0);
   server.close();
 });
 
@@ -322,6 +328,6 @@ test("a workload of the mesh cannot pose as its config server: neither join nor 
     });
   });
   expect(reason).toContain("is not the config server");
-  expect(server.told()).toBe(0);
+  expect(server.bytesReceived()).toBe(0);
   server.close();
 });

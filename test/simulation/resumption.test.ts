@@ -68,7 +68,7 @@ function replace(host: MovingHost, random: Random, kills: boolean): void {
   else if (host.isSettled) host.restart(below(random, 500));
 }
 
-function begin(seed: number): { mesh: MovingMesh; directions: readonly Direction[] } {
+function setUp(seed: number): { mesh: MovingMesh; directions: readonly Direction[] } {
   const isHttp = seed % 3 === 0;
   const network = { splits: true, windowBytes: seed % 2 ? 700 : 8_192, latencyMs: 1 + (seed % 5) };
   const mesh = new MovingMesh({ seed, network, protocol: isHttp ? "http" : "tcp" });
@@ -82,7 +82,7 @@ function begin(seed: number): { mesh: MovingMesh; directions: readonly Direction
 }
 
 function run(seed: number, kills: boolean): { outcomes: string[]; mesh: MovingMesh } {
-  const { mesh, directions } = begin(seed);
+  const { mesh, directions } = setUp(seed);
   const { random } = mesh.fabric;
   const replaceSome = (chance: number): void => {
     for (const host of mesh.hosts) if (random.unit() < chance) replace(host, random, kills);

@@ -20,7 +20,7 @@ test.each([
   if (lifeMs > 0) pool.clock.pass(lifeMs);
   for (const node of pool.nodes.slice(3)) node.crash();
   pool.clock.pass(60_000);
-  const [dials, datagrams] = [spyOn(observer, "ask"), spyOn(observer, "send")];
+  const [dials, datagrams] = [spyOn(observer, "request"), spyOn(observer, "send")];
   pool.clock.pass(60_000);
   expect(dials.mock.calls.length / 60).toBeWithin(1, 4.5);
   expect(datagrams.mock.calls.length / 60).toBeLessThan(30);
@@ -35,10 +35,10 @@ test("a server dials few of 300 members that never answer, and finds one that st
   const pool = new SimulatedPool({ ...config, server: "vm-0" });
   const [server, sleeper] = [pool.nodes[0], pool.nodes[3]] as [SimulatedNode, SimulatedNode];
   for (const node of pool.nodes.slice(1)) node.crash();
-  const dials = spyOn(server, "ask");
+  const dials = spyOn(server, "request");
   pool.clock.pass(30_000);
   expect(dials.mock.calls.length / 30).toBeWithin(1, 10);
-  expect(server.lowered.size).toBe(0);
+  expect(server.markedDown.size).toBe(0);
   sleeper.start();
   const isSeen = (): boolean =>
     server.views.some((one) => one.name === "vm-3" && one.rttMs !== undefined);
@@ -51,7 +51,9 @@ test("two halves that were cut apart for long find each other within seconds", (
   for (const { name: a } of pool.nodes.slice(0, 12))
     for (const { name: b } of pool.nodes.slice(12)) pool.cuts.add(`${a}>${b}`).add(`${b}>${a}`);
   pool.clock.pass(30_000);
-  expect(pool.nodes.map(({ lowered }) => lowered.size)).toEqual(pool.nodes.map(() => 12));
+  expect(pool.nodes.map(({ markedDown: lowered }) => lowered.size)).toEqual(
+    pool.nodes.map(() => 12),
+  );
   pool.cuts.clear();
   expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(3_000);
 });
@@ -71,12 +73,12 @@ test("with 10,000 members, the death of a host that has just returned is held ba
     nowMs: () => clock.nowMs(),
     awakeMs: () => clock.nowMs(),
     after: (ms, task) => clock.after(ms, task),
-    ...{ look() {}, ping() {}, pingByStream() {} },
-    askOthers(one) {
-      for (const third of ["vm-1", "vm-2"]) one.noteThird(third, false);
+    ...{ verify() {}, ping() {}, pingByStream() {} },
+    probeIndirectly(one) {
+      for (const third of ["vm-1", "vm-2"]) one.recordIndirectResult(third, false);
     },
     onDead: (one) => dead.push(one),
-  }).hold(member);
+  }).suspectLocally(member);
   clock.pass(4_000);
   expect(dead).toEqual([]);
   clock.pass(1_000);

@@ -5,7 +5,7 @@ import type { Manifest, SignedManifest } from "../../agent/api/session/session.t
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
-import { ConfigPlane, isLower, type Position } from "../../agent/control/config/applier.ts";
+import { ConfigApplier, isLower, type Position } from "../../agent/control/config/applier.ts";
 import type {
   CompiledSources,
   SnapshotStore,
@@ -145,7 +145,7 @@ export class SimulatedAgent {
   readonly host: string;
   readonly #world: SimulatedMesh;
   readonly #disk = new MemoryDisk();
-  #parts: { readonly plane: ConfigPlane; readonly session: ServerSession } | undefined;
+  #parts: { readonly plane: ConfigApplier; readonly session: ServerSession } | undefined;
   #ran: Position = { epoch: 0, version: 0 };
   /** Broken invariants, in words. */
   readonly faults: string[] = [];
@@ -156,14 +156,14 @@ export class SimulatedAgent {
     this.#world = world;
   }
 
-  get plane(): ConfigPlane | undefined {
+  get plane(): ConfigApplier | undefined {
     return this.#parts?.plane;
   }
 
   async start(): Promise<void> {
     if (this.#parts !== undefined) return;
     const { clock, random, network } = this.#world;
-    const plane = new ConfigPlane(
+    const plane = new ConfigApplier(
       { host: this.host, slotFirst: 0, slotCapacity: 8_192 },
       {
         store: this.#disk,
@@ -189,7 +189,7 @@ export class SimulatedAgent {
       { host: this.host, agentVersion: "test", runs: SUPPORTED_KINDS, servers: ["https://server"] },
       {
         transport: network.transport(this.host),
-        plane,
+        applier: plane,
         verify: async (signed) => {
           const manifest: Manifest | undefined = parseManifest(signed.payload);
           return manifest?.host === this.host ? ok(manifest) : err("not for this host");

@@ -21,7 +21,7 @@ export type Accept = (host: string, socket: SessionSocket) => AgentSession | und
 export class SimulatedNetwork {
   accept: Accept | undefined;
   /** Switched off once a run has to come to rest. */
-  isNasty = true;
+  injectsFaults = true;
   readonly links = new Set<Link>();
   readonly #config: LinkConfig;
   readonly clock: VirtualClock;
@@ -42,7 +42,7 @@ export class SimulatedNetwork {
   }
 
   copies(): number {
-    return this.isNasty && this.random.unit() < this.#config.duplicates ? 2 : 1;
+    return this.injectsFaults && this.random.unit() < this.#config.duplicates ? 2 : 1;
   }
 }
 
@@ -52,13 +52,13 @@ export class Link implements Connection {
   readonly #network: SimulatedNetwork;
   readonly #events: ConnectionEvents;
   #session: AgentSession | undefined;
-  #agentHears = true;
-  #serverHears = true;
+  #isAgentOpen = true;
+  #isServerOpen = true;
   #isDead = false;
   /** Nothing overtakes on a connection. */
   #upAtMs = 0;
   /** When the server last heard the agent. */
-  #heardAtMs = 0;
+  #receivedAtMs = 0;
   #downAtMs = 0;
 
   constructor(host: string, network: SimulatedNetwork, events: ConnectionEvents) {
@@ -80,10 +80,10 @@ export class Link implements Connection {
 
   /** By the agent. */
   close(): void {
-    this.#agentHears = false;
+    this.#isAgentOpen = false;
     this.#network.links.delete(this);
     this.#up(() => {
-      this.#serverHears = false;
+      this.#isServerOpen = false;
       this.#session?.ended();
     });
   }
@@ -92,7 +92,7 @@ export class Link implements Connection {
   cut(): void {
     this.#down(() => this.#lose("cut"));
     this.close();
-    this.#agentHears = true;
+    this.#isAgentOpen = true;
   }
 
   /** Nobody is told: what is sent is lost. */
@@ -107,13 +107,13 @@ export class Link implements Connection {
           this.#down(() => this.#events.onText(text));
       },
       close: (code, reason) => {
-        this.#serverHears = false;
+        this.#isServerOpen = false;
         this.#down(() => this.#lose(`${code} ${reason}`));
       },
-      answers: (silenceMaxMs) =>
+      isAlive: (silenceMaxMs) =>
         new Promise((resolve) => {
           const { clock } = this.#network;
-          clock.after(this.#heardAtMs + silenceMaxMs - clock.nowMs(), () => resolve(false));
+          clock.after(this.#receivedAtMs + silenceMaxMs - clock.nowMs(), () => resolve(false));
           this.#down(() => this.#up(() => resolve(true)));
         }),
     });
@@ -126,22 +126,22 @@ export class Link implements Connection {
   }
 
   #lose(reason: string): void {
-    this.#agentHears = false;
+    this.#isAgentOpen = false;
     this.#network.links.delete(this);
     this.#events.onClose(reason);
   }
 
   #up(task: () => void): void {
     this.#upAtMs = this.#later(this.#upAtMs, () => {
-      if (!this.#serverHears) return;
-      this.#heardAtMs = this.#network.clock.nowMs();
+      if (!this.#isServerOpen) return;
+      this.#receivedAtMs = this.#network.clock.nowMs();
       task();
     });
   }
 
   #down(task: () => void): void {
     this.#downAtMs = this.#later(this.#downAtMs, () => {
-      if (this.#agentHears) task();
+      if (this.#isAgentOpen) task();
     });
   }
 

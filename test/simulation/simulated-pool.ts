@@ -5,7 +5,7 @@ import type { GossipNet } from "../../agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
 import { KEY_BYTES, Keyring, SEAL_BYTES } from "../../agent/membership/keyring.ts";
 import type { MemberView } from "../../agent/membership/member.ts";
-import type { HeartbeatSeat } from "../../agent/membership/neighbours.ts";
+import type { HeartbeatEndpoint } from "../../agent/membership/neighbours.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
 import { VirtualClock } from "../support/base/virtual-clock.ts";
@@ -23,7 +23,7 @@ export interface PoolConfig {
   /** Letters travel as they are. Sealing is the same for everybody; without it a large pool runs several times faster. */
   readonly isUnsealed?: boolean;
   /** Every so many members are of a version that knows no heartbeats; 1: all. */
-  readonly oldOnes?: number;
+  readonly oldVersionEvery?: number;
   /** The name of a member that keeps a record of all others, as a config server does. */
   readonly server?: string;
   /** Whether one member sends traffic to another. Default: all call all. */
@@ -59,10 +59,10 @@ export class SimulatedPool {
   list(roster: Roster): void {
     this.roster = roster;
     for (const node of this.nodes)
-      for (const name of node.swim?.setMembers(roster) ?? []) node.lowered.delete(name);
+      for (const name of node.swim?.setMembers(roster) ?? []) node.markedDown.delete(name);
   }
 
-  countLetter({ length }: Uint8Array): void {
+  countPacket({ length }: Uint8Array): void {
     this.bytes += length + (this.config.isUnsealed === true ? SEAL_BYTES : 0);
   }
 
@@ -111,7 +111,7 @@ export class SimulatedPool {
       if (node.views.length === 0) return `${node.name} has not started`;
       const wrong = node.views.find((view) => isWrong(view, this.nodeAt(view).isUp));
       // A member of a large pool has no view of most others.
-      const missed = dead.find(({ name }) => !node.lowered.has(name));
+      const missed = dead.find(({ name }) => !node.markedDown.has(name));
       if (wrong === undefined && missed === undefined) continue;
       this.#wrongAt = at;
       if (wrong === undefined) return `${node.name} has not lowered ${missed?.name}`;
@@ -149,13 +149,13 @@ export class SimulatedNode implements GossipNet {
   #heartbeats: Heartbeats | undefined;
   /** In its socket. */
   #waiting: Uint8Array[] = [];
-  #looks = 0;
+  #clockReads = 0;
   /** How wrong its wall clock is. */
   clockAheadMs = 0;
   /** What it knows of that. */
   knownAheadMs: number | undefined;
   /** Member -> when this one last lowered it. */
-  readonly lowered = new Map<string, number>();
+  readonly markedDown = new Map<string, number>();
   /** Called with each view that changed. */
   onChange: ((view: MemberView) => void) | undefined;
 
@@ -174,7 +174,7 @@ export class SimulatedNode implements GossipNet {
     return {
       clock: {
         // As a real one, it never says the same twice.
-        nowMs: () => clock.nowMs() + ++this.#looks * 1e-9,
+        nowMs: () => clock.nowMs() + ++this.#clockReads * 1e-9,
         wallMs: () => clock.wallMs() + this.clockAheadMs,
       },
       timers: {
@@ -184,29 +184,30 @@ export class SimulatedNode implements GossipNet {
   }
 
   /** Undefined: an earlier version. */
-  #seat(): HeartbeatSeat | undefined {
-    const { oldOnes } = this.#pool.config;
-    if (oldOnes !== undefined && this.address.port % oldOnes === 0) return undefined;
+  #startHeartbeats(): HeartbeatEndpoint | undefined {
+    const { oldVersionEvery } = this.#pool.config;
+    if (oldVersionEvery !== undefined && this.address.port % oldVersionEvery === 0)
+      return undefined;
     const { clock, timers } = this.#time;
     let plan: HeartbeatPlan = { sent: [], awaited: [] };
     const heartbeats = new Heartbeats({
       clock,
       net: {
-        aim: (next) => {
+        setPlan: (next) => {
           plan = next;
         },
-        turn: () => {
+        exchange: () => {
           for (const { port, token } of plan.sent) this.#beat(port, token);
-          let came = 0;
+          let received = 0;
           for (const datagram of this.#waiting) {
             const at = plan.awaited.findIndex(({ token }) => isSame(token, datagram));
-            if (at >= 0) came |= 1 << at;
+            if (at >= 0) received |= 1 << at;
           }
           this.#waiting.length = 0;
-          return came;
+          return received;
         },
       },
-      onHeard: (name) => this.swim?.heartbeatHeard(name),
+      onReceived: (name) => this.swim?.heartbeatReceived(name),
       onMissed: (name) => this.swim?.heartbeatMissed(name),
       onClockSet: () => this.swim?.clockSet(),
     });
@@ -222,7 +223,7 @@ export class SimulatedNode implements GossipNet {
     timers.after(HEARTBEAT_MS * this.#pool.random.unit(), run);
     return {
       portFor: () => this.address.port,
-      follow: (next: HeartbeatPlan) => heartbeats.follow(next),
+      update: (next: HeartbeatPlan) => heartbeats.update(next),
       isNeighbour: () => true,
     };
   }
@@ -240,13 +241,13 @@ export class SimulatedNode implements GossipNet {
   start(): void {
     const { clock, random } = this.#pool;
     this.#waiting = [];
-    this.lowered.clear();
+    this.markedDown.clear();
     this.isUp = true;
     this.swim = new Swim(
       { name: this.name, tracksAll: this.name === this.#pool.config.server },
       {
         ...this.#time,
-        heartbeats: this.#seat(),
+        heartbeats: this.#startHeartbeats(),
         random,
         randomBytes: (count) => this.#pool.randomBytes(count),
         keyring: this.#pool.keyring(),
@@ -258,8 +259,8 @@ export class SimulatedNode implements GossipNet {
         onChange: (view) => {
           const { name, isDown } = view;
           this.onChange?.(view);
-          if (!isDown) this.lowered.delete(name);
-          else if (!this.lowered.has(name)) this.lowered.set(name, clock.nowMs());
+          if (!isDown) this.markedDown.delete(name);
+          else if (!this.markedDown.has(name)) this.markedDown.set(name, clock.nowMs());
         },
       },
     );
@@ -309,29 +310,29 @@ export class SimulatedNode implements GossipNet {
   send(to: MemberAddress, datagram: Uint8Array): void {
     const pool = this.#pool;
     pool.datagrams++;
-    pool.countLetter(datagram);
+    pool.countPacket(datagram);
     const node = pool.nodeAt(to);
     if (!pool.passes(this, node) || pool.random.unit() < pool.config.loss) return;
     pool.clock.after(pool.delayMs(), () => node.#whenAwake(() => node.swim?.receive(datagram)));
   }
 
-  ask(
+  request(
     to: MemberAddress,
-    question: Uint8Array,
-    answer: (bytes: Uint8Array | undefined) => void,
+    request: Uint8Array,
+    onReply: (bytes: Uint8Array | undefined) => void,
   ): void {
     const pool = this.#pool;
     const node = pool.nodeAt(to);
-    pool.countLetter(question);
+    pool.countPacket(request);
     pool.clock.after(pool.delayMs(), () => {
       if (!pool.passes(this, node) || !pool.passes(node, this)) {
-        pool.clock.after(STREAM_MS, () => this.#whenAwake(() => answer(undefined)));
+        pool.clock.after(STREAM_MS, () => this.#whenAwake(() => onReply(undefined)));
         return;
       }
       node.#whenAwake(() => {
-        const bytes = node.swim?.answer(question);
-        if (bytes !== undefined) pool.countLetter(bytes);
-        pool.clock.after(pool.delayMs(), () => this.#whenAwake(() => answer(bytes)));
+        const bytes = node.swim?.respond(request);
+        if (bytes !== undefined) pool.countPacket(bytes);
+        pool.clock.after(pool.delayMs(), () => this.#whenAwake(() => onReply(bytes)));
       });
     });
   }

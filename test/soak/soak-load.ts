@@ -23,7 +23,7 @@ export interface SoakOutcome {
 type Kind = (job: SoakJob, agent: Agent) => Promise<string | undefined>;
 
 /** One request through node's client; undefined when it came back as it should. */
-const asks =
+const httpExchange =
   (method: string, path: string, status: number, body?: string, bytes?: number): Kind =>
   ({ host, port }, agent) =>
     new Promise((resolve) => {
@@ -45,7 +45,7 @@ const asks =
     });
 
 /** Raw text on a connection of its own; what comes back must begin and end so. `cutAfter`: reset once so much has come. */
-const says =
+const rawExchange =
   (text: string, begins: string, ends: string, cutAfter?: number): Kind =>
   ({ host, port, echoHost, echoPort }) =>
     new Promise((resolve) => {
@@ -85,28 +85,28 @@ const BAD = "HTTP/1.1 400 ";
 
 /** Share of the traffic in percent, name, what it does. */
 const KINDS: readonly (readonly [share: number, name: string, kind: Kind])[] = [
-  [50, "small", asks("GET", "/size/1024", 200, undefined, 1_024)],
-  [8, "large", asks("GET", "/size/200000", 200, undefined, 200_000)],
-  [6, "chunked echo", asks("POST", "/echo", 200, "x".repeat(20_000), 20_000)],
-  [4, "slow", asks("GET", "/slow/300", 200)],
-  [4, "without a body", asks("GET", "/status/204", 204)],
-  [4, "an error", asks("GET", "/status/500", 500)],
-  [8, "a connection of its own", says(last("GET /size/512", "\r\n"), OK, "f")],
+  [50, "small", httpExchange("GET", "/size/1024", 200, undefined, 1_024)],
+  [8, "large", httpExchange("GET", "/size/200000", 200, undefined, 200_000)],
+  [6, "chunked echo", httpExchange("POST", "/echo", 200, "x".repeat(20_000), 20_000)],
+  [4, "slow", httpExchange("GET", "/slow/300", 200)],
+  [4, "without a body", httpExchange("GET", "/status/204", 204)],
+  [4, "an error", httpExchange("GET", "/status/500", 500)],
+  [8, "a connection of its own", rawExchange(last("GET /size/512", "\r\n"), OK, "f")],
   [
     3,
     "pipelined",
-    says(
+    rawExchange(
       "GET /size/16 HTTP/1.1\r\nhost: web\r\n\r\n".repeat(4) + last("GET /size/16", "\r\n"),
       OK,
       "f",
     ),
   ],
-  [3, "opaque TCP", says("echo ".repeat(400), "echo ".repeat(400), "echo ")],
-  [3, "reset in the middle", says(last("GET /size/5000000", "\r\n"), OK, "", 100_000)],
+  [3, "opaque TCP", rawExchange("echo ".repeat(400), "echo ".repeat(400), "echo ")],
+  [3, "reset in the middle", rawExchange(last("GET /size/5000000", "\r\n"), OK, "", 100_000)],
   [
     2,
     "answered early",
-    says(
+    rawExchange(
       last("POST /early", "content-length: 100000\r\n\r\nx"),
       "HTTP/1.1 413 ",
       "too much\n\r\n0\r\n\r\n",
@@ -115,14 +115,14 @@ const KINDS: readonly (readonly [share: number, name: string, kind: Kind])[] = [
   [
     2,
     "two lengths",
-    says(last("POST /echo", "content-length: 3\r\ncontent-length: 4\r\n\r\nabc"), BAD, "\n"),
+    rawExchange(last("POST /echo", "content-length: 3\r\ncontent-length: 4\r\n\r\nabc"), BAD, "\n"),
   ],
   [
     2,
     "a bad chunk",
-    says(last("POST /count", "transfer-encoding: chunked\r\n\r\n3\r\nabcx"), BAD, "\n"),
+    rawExchange(last("POST /count", "transfer-encoding: chunked\r\n\r\n3\r\nabcx"), BAD, "\n"),
   ],
-  [1, "no HTTP", says("\x00\x01\x02\r\n\r\n", BAD, "\n")],
+  [1, "no HTTP", rawExchange("\x00\x01\x02\r\n\r\n", BAD, "\n")],
 ];
 
 function pick(point: number): (typeof KINDS)[number] {
@@ -158,6 +158,6 @@ async function soak(job: SoakJob): Promise<SoakOutcome> {
   return { done, wrong, wrongs };
 }
 
-const [, , words] = process.argv;
-if (words !== undefined)
-  process.stdout.write(JSON.stringify(await soak(JSON.parse(words) as SoakJob)));
+const [, , jobJson] = process.argv;
+if (jobJson !== undefined)
+  process.stdout.write(JSON.stringify(await soak(JSON.parse(jobJson) as SoakJob)));

@@ -7,8 +7,8 @@ import { UID } from "../e2e/support/ports.ts";
 import { canRun, eventually } from "../support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
-const asked = process.env["IRONMESH_SOAK_SECONDS"];
-const SECONDS = Number(asked ?? 1_800);
+const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];
+const SECONDS = Number(secondsFromEnv ?? 1_800);
 const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 150);
 /** What is loaded, compiled and pooled for the first time is no leak. */
 const WARM_SHARE = 0.2;
@@ -40,7 +40,7 @@ function window(samples: readonly Sample[], from: number, to: number): Sample {
   return { rss: median(part.map((one) => one.rss)), fds: median(part.map((one) => one.fds)) };
 }
 
-if (process.env["IRONMESH_TIER"] === "full" || asked !== undefined) {
+if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
   setDefaultTimeout((SECONDS + 300) * 1_000);
   const can = await canRun("the soak");
   let mesh: Mesh;

@@ -11,7 +11,7 @@ import { installServer } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("adopt");
-const HABIT = {
+const PROFILE = {
   name: "adopt",
   programs: programs("apache", "postgresql"),
   ways: ["ipv4" as const],
@@ -27,9 +27,9 @@ let before: ReadonlyMap<string, Outcome>;
 
 beforeAll(async () => {
   if (!isHere) return;
-  company = await Company.up(HABIT, imageOf(HABIT));
+  company = await Company.up(PROFILE, imageOf(PROFILE));
   [a, b, c] = company.machines;
-  before = await company.ask();
+  before = await company.runProbes();
   await installServer(c);
   for (const machine of [a, b]) await company.join(machine, []);
   await company.observe();
@@ -45,9 +45,9 @@ const steps = (): Promise<string> => c.sh("meshctl adopt --status");
 async function adoptUntilPostgres() {
   const adopting = company.adopt("--watch 10s");
   const isThere = async (): Promise<boolean> => {
-    const shown = await steps();
-    if (/postgresql on b .* watching/.test(shown)) return true;
-    if (/ watching/.test(shown)) await c.exec("meshctl", "adopt", "--confirm");
+    const status = await steps();
+    if (/postgresql on b .* watching/.test(status)) return true;
+    if (/ watching/.test(status)) await c.exec("meshctl", "adopt", "--confirm");
     return false;
   };
   await eventually("PostgreSQL's step", isThere, 120_000);
@@ -69,7 +69,7 @@ test.skipIf(!isHere)("a step is undone when PostgreSQL refuses its callers", asy
   const { adopting } = await adoptUntilPostgres();
   await b.sh(`sed -i '1i host all all ${ADDRESS.a}/32 reject' ${HBA}; systemctl reload postgresql`);
   await expectUndoneWithinAMinute();
-  expect((await adopting).said).toMatch(
+  expect((await adopting).log).toMatch(
     /authentication method 10 before, PostgreSQL error 28000 after/,
   );
   await b.sh(`sed -i 1d ${HBA}; systemctl reload postgresql`);
@@ -95,7 +95,7 @@ test.skipIf(!isHere)(
   "a second run resumes; all answer as before, and edges have locks",
   async () => {
     expect(await company.adopt("--watch 1s")).toMatchObject({ code: 0 });
-    expect(await company.ask()).toEqual(new Map(before));
+    expect(await company.runProbes()).toEqual(new Map(before));
     await eventually(
       "the locks",
       async () => {

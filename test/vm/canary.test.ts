@@ -130,7 +130,7 @@ test.skipIf(!isHere)(
   async () => {
     await a.sh("touch /srv/fails");
     const pid = await b.sh("systemctl show -P MainPID ironmesh-agent");
-    const { answers } = await callsOf(b, REVIEWS, async () => {
+    const { statuses } = await callsOf(b, REVIEWS, async () => {
       const { code, stdout, stderr } = await canary("--hosts a");
       console.log(stdout, stderr);
       expect(stderr).toMatch(/a: inbound calls to reviews\S+ error rate rose from 0\.0%/);
@@ -138,7 +138,7 @@ test.skipIf(!isHere)(
       expect(code).toBe(1);
     });
     await a.sh("rm /srv/fails");
-    expect(new Set(answers)).toEqual(new Set(["200", "500"])); // neither handover lost a call
+    expect(new Set(statuses)).toEqual(new Set(["200", "500"])); // neither handover lost a call
     expect(await running(a)).toBe("1.0");
     expect(await b.sh("systemctl show -P MainPID ironmesh-agent")).toBe(pid);
     expect(await c.sh("meshctl audit")).toMatch(/upgrade: try on a \(2\.0-/);
@@ -157,13 +157,13 @@ test.skipIf(!isHere)("a canary that crashes is replaced by the previous build", 
 test.skipIf(!isHere)(
   "healthy canaries are kept, the other hosts follow, and no call is lost",
   async () => {
-    const { answers } = await callsOf(b, REVIEWS, async () => {
+    const { statuses } = await callsOf(b, REVIEWS, async () => {
       const { code, stdout, stderr } = await canary("--hosts a");
       console.log(stdout, stderr);
       expect(stdout).toContain("kept: 2 of 2 hosts run the new build");
       expect(code).toBe(0);
     });
-    expect(new Set(answers)).toEqual(new Set(["200"]));
+    expect(new Set(statuses)).toEqual(new Set(["200"]));
     await b.sh("systemctl restart ironmesh-agent");
     expect([await running(a), await running(b)]).toEqual(["2.0", "2.0"]);
   },

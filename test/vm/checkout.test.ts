@@ -35,15 +35,15 @@ const outside = (base: string): string => `
 
 test.skipIf(!isHere)("Debian 12's npm and git build the same executable", async () => {
   const base = await cached("npm-bookworm", "npm,git", async (draft) => {
-    const words = ["--quiet", "--variant=apt", "--include=npm,git,ca-certificates"];
-    await runOrThrow(["mmdebstrap", ...words, "bookworm", draft], how);
+    const args = ["--quiet", "--variant=apt", "--include=npm,git,ca-certificates"];
+    await runOrThrow(["mmdebstrap", ...args, "bookworm", draft], how);
   });
-  const said = await runOrThrow(
+  const output = await runOrThrow(
     ["unshare", "--mount", "sh", "-ec", outside(base), "sh", INSIDE],
     how,
   );
-  expect(said).toStartWith("v18.20.");
-  expect(said).toMatch(/^meshctl \d/m);
+  expect(output).toStartWith("v18.20.");
+  expect(output).toMatch(/^meshctl \d/m);
   const here = join(directory, "here", "meshctl");
   await runOrThrow([process.execPath, "build.ts", "--outfile", here], how);
   expect(digest("sha256", join(directory, "meshctl"))).toBe(digest("sha256", here));

@@ -9,7 +9,7 @@ import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("containers by name");
 const PORT = 9_080;
-const FAR = { echo: 9_090, nobody: 9_091, datagrams: 9_092 } as const;
+const REMOTE_PORTS = { echo: 9_090, closed: 9_091, datagrams: 9_092 } as const;
 const PUBLISHED = 5_353;
 const IMAGE: ImageRecipe = {
   name: "containers",
@@ -43,9 +43,9 @@ spec:
   services:
     - name: far
       ports:
-        - { port: ${FAR.echo}, protocol: TCP }
-        - { port: ${FAR.nobody}, protocol: TCP }
-        - { port: ${FAR.datagrams}, protocol: UDP }
+        - { port: ${REMOTE_PORTS.echo}, protocol: TCP }
+        - { port: ${REMOTE_PORTS.closed}, protocol: TCP }
+        - { port: ${REMOTE_PORTS.datagrams}, protocol: UDP }
 `;
 const NAMES = `
 apiVersion: ironmesh.dev/v1
@@ -58,11 +58,11 @@ spec:
   services: [{ name: names, ports: [{ port: ${PUBLISHED}, protocol: UDP }] }]
 `;
 const APP = `Bun.serve({ port: ${PORT}, fetch: (request) => new Response(request.headers.get("x-forwarded-client-cert")) });`;
-const FAR_APP = `
-Bun.listen({ hostname: "0.0.0.0", port: ${FAR.echo}, socket: { data: (socket, data) => void socket.write(data) } });
-await Bun.udpSocket({ port: ${FAR.datagrams}, socket: { data: (socket, data, port, address) => void socket.send(data, port, address) } });`;
+const REMOTE_APP = `
+Bun.listen({ hostname: "0.0.0.0", port: ${REMOTE_PORTS.echo}, socket: { data: (socket, data) => void socket.write(data) } });
+await Bun.udpSocket({ port: ${REMOTE_PORTS.datagrams}, socket: { data: (socket, data, port, address) => void socket.send(data, port, address) } });`;
 /** Answers each datagram with its sender's address. */
-const ANSWERS = `import socket
+const ADDRESS_ECHO = `import socket
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.bind(("", 53))
 while True:
   _, sender = s.recvfrom(99); s.sendto((sender[0] + "\\n").encode(), sender)`;
@@ -82,13 +82,13 @@ beforeAll(async () => {
   await installServer(c);
   await apply(RESOURCES);
   for (const machine of [b, c]) shareRuntime(machine);
-  c.write("srv/app.ts", FAR_APP);
+  c.write("srv/app.ts", REMOTE_APP);
   await c.sh(`useradd -r far; systemd-run -q --uid=far ${RUNTIME} /srv/app.ts`);
   b.write("srv/app.ts", APP);
   await b.sh(`useradd -r mirror; systemd-run -q --uid=mirror ${RUNTIME} /srv/app.ts`);
   // The machine's disk is an overlay, over which podman lays no other.
-  const places = 'runroot = "/run/containers/storage"\ngraphroot = "/var/podman"';
-  b.write("etc/containers/storage.conf", `[storage]\ndriver = "vfs"\n${places}\n`);
+  const storagePaths = 'runroot = "/run/containers/storage"\ngraphroot = "/var/podman"';
+  b.write("etc/containers/storage.conf", `[storage]\ndriver = "vfs"\n${storagePaths}\n`);
   b.write("etc/containers/containers.conf", "[containers]\npids_limit = 0\n"); // the machine has no such cgroup
   await b.sh(`systemctl start docker podman.socket; ${LAYERS} | docker import - host`);
   for (const [machine, accounts] of [
@@ -122,9 +122,9 @@ async function inContainer(script: string): Promise<string> {
 
 /** The service account as which a container calls, at once after its start. */
 async function call(runtime: string, name: string): Promise<string> {
-  const ask = `curl -s -m 5 http://${ADDRESS.b}:${PORT}/`;
+  const request = `curl -s -m 5 http://${ADDRESS.b}:${PORT}/`;
   const { stdout, stderr } = await b.exec(
-    ...["bash", "-c", `${runtime} run --rm --name ${name} ${MOUNTS} host ${ask}`],
+    ...["bash", "-c", `${runtime} run --rm --name ${name} ${MOUNTS} host ${request}`],
   );
   return /URI=.*\/sa\/([^;]+)/.exec(stdout)?.[1] ?? `${stdout}${stderr}`;
 }
@@ -151,19 +151,21 @@ test.skipIf(!isHere)("so it is after Docker, or what asks it, was started again"
 });
 
 test.skipIf(!isHere)("connect() fails in a container while no server listens", async () => {
-  const far = "$(getent ahostsv4 far | head -n 1 | cut -d ' ' -f 1)";
-  for (const host of [far, ADDRESS.c])
-    expect(await inContainer(`exec 3<>/dev/tcp/${host}/${FAR.nobody}`)).toContain("refused");
+  const remoteVip = "$(getent ahostsv4 far | head -n 1 | cut -d ' ' -f 1)";
+  for (const host of [remoteVip, ADDRESS.c])
+    expect(await inContainer(`exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.closed}`)).toContain(
+      "refused",
+    );
 });
 
 test.skipIf(!isHere)("a container's connection outlives `conntrack -F`", async () => {
   for (const host of ["far", ADDRESS.c]) {
-    const say = (word: string): string => `echo ${word} >&3; timeout 4 head -n 1 <&3`;
-    const script = `exec 3<>/dev/tcp/${host}/${FAR.echo}; ${say("one")}; sleep 3; ${say("two")}`;
-    const said = inContainer(script);
+    const exchange = (word: string): string => `echo ${word} >&3; timeout 4 head -n 1 <&3`;
+    const script = `exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.echo}; ${exchange("one")}; sleep 3; ${exchange("two")}`;
+    const output = inContainer(script);
     await Bun.sleep(3_000);
     await hosts.run("b", ["conntrack", "-F"], { uid: 0 });
-    expect(await said).toBe("one\ntwo");
+    expect(await output).toBe("one\ntwo");
   }
 });
 
@@ -171,23 +173,23 @@ test.skipIf(!isHere)("a container's datagrams are answered, by name and by addre
   for (const host of ["far", ADDRESS.c])
     expect(
       await inContainer(
-        `exec 3<>/dev/udp/${host}/${FAR.datagrams}; echo hello >&3; timeout 4 head -n 1 <&3`,
+        `exec 3<>/dev/udp/${host}/${REMOTE_PORTS.datagrams}; echo hello >&3; timeout 4 head -n 1 <&3`,
       ),
     ).toBe("hello");
 });
 
 test.skipIf(!isHere)("a published UDP port answers as before once it is declared", async () => {
-  b.write("srv/names.py", ANSWERS);
+  b.write("srv/names.py", ADDRESS_ECHO);
   await b.sh(
     `docker run -d --name names -p ${PUBLISHED}:53/udp ${MOUNTS} host python3 /srv/names.py`,
   );
   const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED}; echo hello >&3; timeout 2 head -n 1 <&3`;
-  const ask = (): Promise<readonly string[]> =>
+  const request = (): Promise<readonly string[]> =>
     Promise.all([b, c].map(async (machine) => (await machine.exec("bash", "-c", script)).stdout));
-  await eventually("both are answered", async () => (await ask()).every((one) => one !== ""));
-  const before = await ask();
+  await eventually("both are answered", async () => (await request()).every((one) => one !== ""));
+  const before = await request();
   await apply(NAMES);
-  expect(await ask()).toEqual(before);
+  expect(await request()).toEqual(before);
   await b.sh("docker rm -f names");
 });
 

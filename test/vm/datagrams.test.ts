@@ -11,7 +11,7 @@ setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("UDP between machines", ["dig", "tcpdump"]);
 const SYSLOG_PORT = 5_140;
 const NAMES_PORT = 5_353;
-const ANSWER = "192.0.2.77";
+const RESOLVED_ADDRESS = "192.0.2.77";
 
 const RESOURCES = `
 apiVersion: ironmesh.dev/v1
@@ -53,7 +53,7 @@ await Bun.udpSocket({ hostname: "0.0.0.0", port: ${SYSLOG_PORT}, socket: { error
 await Bun.udpSocket({ hostname: "0.0.0.0", port: ${NAMES_PORT}, socket: { error() {}, data(socket, data, port, address) {
   const end = data.indexOf(0, 12) + 5;
   const head = Buffer.from([data[0], data[1], 0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
-  const record = Buffer.from([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, ${ANSWER.replaceAll(".", ",")}]);
+  const record = Buffer.from([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, ${RESOLVED_ADDRESS.replaceAll(".", ",")}]);
   socket.send(Buffer.concat([head, data.subarray(12, end), record]), port, address);
 } } });
 `;
@@ -100,8 +100,8 @@ beforeAll(async () => {
   await b.sh(`systemd-run -q --uid=infra --unit=infra ${RUNTIME} /srv/app.ts`);
   [logs, names] = [await addressOf("logs"), await addressOf("names")] as [string, string];
   await eventually("a datagram of a comes to b", async () => {
-    await asUser("shop", say("are you there"));
-    return (await heard()).includes("are you there");
+    await asUser("shop", loggerCommand("are you there"));
+    return (await received()).includes("are you there");
   });
 });
 afterAll(async () => {
@@ -117,10 +117,10 @@ const addressOf = (service: string): Promise<string> =>
     return /^(\S+)/.exec(stdout)?.[1];
   });
 
-const heard = (): Promise<string> => b.sh("cat /srv/infra/heard 2>/dev/null || true");
+const received = (): Promise<string> => b.sh("cat /srv/infra/heard 2>/dev/null || true");
 const asUser = (user: string, command: string): Promise<string> =>
   a.sh(`setpriv --reuid ${user} --regid ${user} --clear-groups ${command}`);
-const say = (text: string, server = logs): string =>
+const loggerCommand = (text: string, server = logs): string =>
   `logger --server ${server} --udp --port 514 --tag shop '${text}'`;
 
 const wireLog = (): string => readFileSync(`${hosts.directory}/wire.log`, "utf8");
@@ -135,12 +135,14 @@ async function dig(user: string): Promise<string> {
 test.skipIf(!isHere)(
   "dig is answered and logger is heard, and nobody on the way reads either",
   async () => {
-    const words = ["tcpdump", "-i", "any", "-n", "-A", "-U", "--immediate-mode", "udp"];
-    const tap = hosts.spawn("c", words, { uid: 0, log: "wire" });
+    const args = ["tcpdump", "-i", "any", "-n", "-A", "-U", "--immediate-mode", "udp"];
+    const tap = hosts.spawn("c", args, { uid: 0, log: "wire" });
     await eventually("tcpdump listens", () => wireLog().includes("listening on"));
-    expect(await dig("shop")).toBe(ANSWER);
-    await asUser("shop", say("the secret line"));
-    await eventually("the line is heard", async () => (await heard()).includes("the secret line"));
+    expect(await dig("shop")).toBe(RESOLVED_ADDRESS);
+    await asUser("shop", loggerCommand("the secret line"));
+    await eventually("the line is heard", async () =>
+      (await received()).includes("the secret line"),
+    );
     const sealed = new RegExp(`${ADDRESS.a}\\.\\d+ > ${ADDRESS.b}\\.15008: UDP`);
     await eventually("the wire's datagrams", () => sealed.test(wireLog()));
     tap.kill();
@@ -154,12 +156,12 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)(
   "whom policy does not name is not heard: another workload, and a host without an agent",
   async () => {
-    expect(await dig("stranger")).not.toContain(ANSWER);
-    await asUser("stranger", say("a line of the stranger"));
+    expect(await dig("stranger")).not.toContain(RESOLVED_ADDRESS);
+    await asUser("stranger", loggerCommand("a line of the stranger"));
     await c.sh(`logger --server ${ADDRESS.b} --udp --port ${SYSLOG_PORT} "a line of the outsider"`);
-    await asUser("shop", say("the line after"));
-    await eventually("the one after it", async () => (await heard()).includes("the line after"));
-    expect(await heard()).not.toMatch(/stranger|outsider/);
+    await asUser("shop", loggerCommand("the line after"));
+    await eventually("the one after it", async () => (await received()).includes("the line after"));
+    expect(await received()).not.toMatch(/stranger|outsider/);
     const metrics = await b.sh(
       "curl -s http://127.0.0.1:15020/metrics | grep ^ironmesh_udp_dropped_total",
     );
@@ -207,7 +209,7 @@ async function flowDuring(
   await eventually("answers again", async () => (await back()) > before + 20, 30_000);
   await a.sh("touch /srv/shop/stop; while systemctl -q is-active flow; do sleep 0.1; done");
   const sent = Number(await a.sh("cat /srv/shop/sent"));
-  const found = (await heard()).matchAll(/^number (\d+)$/gm);
+  const found = (await received()).matchAll(/^number (\d+)$/gm);
   return { sent, numbers: new Set([...found].map(([, n]) => Number(n))) };
 }
 

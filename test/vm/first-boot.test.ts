@@ -64,7 +64,7 @@ const members = async (): Promise<string> =>
     .join(" ");
 const journalOf = (machine: Machine): Promise<string> =>
   machine.sh("journalctl -b -u ironmesh-join -o cat");
-const untilJournalSays = (machine: Machine, text: string, withinMs = 30_000) =>
+const untilJournalHas = (machine: Machine, text: string, withinMs = 30_000) =>
   eventually(
     `${machine.name} logs "${text}"`,
     async () => (await journalOf(machine)).includes(text),
@@ -122,13 +122,13 @@ test.skipIf(!isHere)(
     shareRuntime(b, "/root/meshctl", "dist/meshctl");
     await b.sh("/root/meshctl join --at-boot");
     await b.reboot();
-    await untilJournalSays(b, `${TOKEN_FILE} does not exist`);
+    await untilJournalHas(b, `${TOKEN_FILE} does not exist`);
     expect((await b.exec("meshctl", "host", "wait", "--timeout", "1s")).code).toBe(1);
     await b.sh(
       "nft 'add table inet cut; add chain inet cut out { type filter hook output priority 0; }; add rule inet cut out tcp dport 15010 reject'",
     );
     b.write(TOKEN_FILE, `${token}\n`, 0o600);
-    await untilJournalSays(b, "cannot join yet");
+    await untilJournalHas(b, "cannot join yet");
     await b.sh("nft delete table inet cut");
     await b.sh("meshctl host wait --timeout 90s");
     expect(await members()).toBe("web-b web-ip-10-79-1-1");
@@ -143,7 +143,7 @@ test.skipIf(!isHere)(
     await a.cutPower();
     await eventually("a is removed", async () => (await members()) === "web-b", 120_000);
     await a.start();
-    await untilJournalSays(a, "as web-ip-10-79-1-1");
+    await untilJournalHas(a, "as web-ip-10-79-1-1");
     await untilBCallsA();
   },
 );
@@ -194,7 +194,7 @@ test.skipIf(!isHere)(
   "an expelled host stays out when the timer runs the unit, and leave removes unit and token",
   async () => {
     await server.sh("meshctl expel web-b");
-    await untilJournalSays(b, "an operator expelled web-b", 90_000);
+    await untilJournalHas(b, "an operator expelled web-b", 90_000);
     expect(await members()).not.toContain("web-b");
     await b.sh("meshctl leave --purge");
     expect(

@@ -11,12 +11,12 @@ import { slowNetwork } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
-const PLACES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
+const MACHINES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
 const [, STEPS = ""] = readFileSync("README.md", "utf8").split("## On hosts of your own");
 const BLOCKS = [
   ...(STEPS.split("\n## ")[0] ?? "").matchAll(/^```sh\n# on (.*)\n([\s\S]*?)^```$/gm),
-].flatMap(([, place = "", script = ""]) =>
-  (place === "each machine" ? Object.keys(PLACES) : [place]).map((one) => [one, script] as const),
+].flatMap(([, label = "", script = ""]) =>
+  (label === "each machine" ? Object.keys(MACHINES) : [label]).map((one) => [one, script] as const),
 );
 
 let hosts: Hosts;
@@ -33,7 +33,7 @@ beforeAll(async () => {
   );
   const deb = readdirSync(packages).find((name) => name.endsWith(".deb")) ?? "";
   hosts = await Hosts.up();
-  for (const name of Object.values(PLACES)) {
+  for (const name of Object.values(MACHINES)) {
     const machine = await Machine.boot(name, hosts.namespaceOf(name));
     machines.set(name, machine);
     copyFileSync(join(packages, deb), machine.path(`root/${deb}`));
@@ -47,11 +47,11 @@ afterAll(async () => {
 });
 
 /** What the reader fills in: the printed login, and each host's token. */
-const said: string[] = [];
-function filledIn(script: string, place: string): string {
-  const login = said.flatMap((text) => /^ +(meshctl login .*)$/m.exec(text)?.[1] ?? [])[0] ?? "";
-  const tokens = said.flatMap((text) => text.match(/^im1\.\S+$/gm) ?? []);
-  const token = tokens[place === "vm1" ? 0 : 1] ?? "";
+const outputs: string[] = [];
+function filledIn(script: string, label: string): string {
+  const login = outputs.flatMap((text) => /^ +(meshctl login .*)$/m.exec(text)?.[1] ?? [])[0] ?? "";
+  const tokens = outputs.flatMap((text) => text.match(/^im1\.\S+$/gm) ?? []);
+  const token = tokens[label === "vm1" ? 0 : 1] ?? "";
   return script
     .replace(/^meshctl login .*$/m, login)
     .replace("meshctl join -", `echo ${token} | meshctl join -`);
@@ -59,13 +59,13 @@ function filledIn(script: string, place: string): string {
 
 test.skipIf(!isHere)("every line of the README's first steps does what it says", async () => {
   const outcomes: string[] = [];
-  for (const [place, script] of BLOCKS) {
-    const machine = machines.get(PLACES[place] as HostName) as Machine;
+  for (const [label, script] of BLOCKS) {
+    const machine = machines.get(MACHINES[label] as HostName) as Machine;
     // A newcomer types one command after the other.
     for (const command of script.split(/\n(?=\S)(?![\s\S]*^END$)/m)) {
-      const ran = await machine.exec("bash", "-c", `cd /root; ${filledIn(command, place)}`);
+      const ran = await machine.exec("bash", "-c", `cd /root; ${filledIn(command, label)}`);
       expect({ command, code: ran.code, stderr: ran.stderr }).toMatchObject({ code: 0 });
-      said.push(ran.stdout, ran.stderr);
+      outputs.push(ran.stdout, ran.stderr);
       if (command.includes("curl ")) outcomes.push(ran.stdout);
     }
   }

@@ -67,9 +67,9 @@ const isCalled = (): Promise<boolean> =>
   eventually("b calls a", async () => (await callOnce()).endsWith("/sa/productpage"), 30_000);
 
 async function losesNothing(act: () => Promise<void>): Promise<void> {
-  const { answers, complaints, longestMs } = await callsOf(b, REVIEWS, act);
-  console.log(`${answers.length} calls, the longest took ${longestMs.toFixed(0)} ms`);
-  expect({ failed: answers.filter((answer) => answer !== "200"), complaints }).toMatchObject({
+  const { statuses, complaints, longestMs } = await callsOf(b, REVIEWS, act);
+  console.log(`${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`);
+  expect({ failed: statuses.filter((status) => status !== "200"), complaints }).toMatchObject({
     failed: [],
   });
 }
@@ -101,8 +101,8 @@ afterAll(async () => {
 });
 
 test.skipIf(!isHere)("a package starts nothing on a host that has not joined", async () => {
-  const said = await install(b, deb);
-  expect(said).not.toMatch(/warning|error|ironmesh: /i);
+  const output = await install(b, deb);
+  expect(output).not.toMatch(/warning|error|ironmesh: /i);
   expect(await statusOf(b)).toBe("installed");
   expect(await b.sh("systemctl list-units --no-legend 'ironmesh*'; nft list ruleset")).toBe("");
   expect(await b.sh("systemctl is-enabled ironmesh-agent || true")).toBe("disabled");
@@ -208,8 +208,8 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)(
   "removal leaves no redirect behind, and the host is back with the package",
   async () => {
-    const said = await a.sh("apt-get remove -y ironmesh 2>&1");
-    expect(said).toContain("keys and options stay");
+    const output = await a.sh("apt-get remove -y ironmesh 2>&1");
+    expect(output).toContain("keys and options stay");
     expect(await a.sh("nft list ruleset; ip route show table all proto 143")).toBe("");
     expect(await a.sh("systemctl list-units --no-legend 'ironmesh*'")).toBe("");
     expect(await a.sh("ls /proc/*/exe -l 2>/dev/null | grep meshctl || true")).toBe("");
@@ -247,8 +247,8 @@ test.skipIf(!isHere)(
       [a, await joinToken(c, "a", ["reviews"])],
       [b, await joinToken(c, "b", ["productpage"])],
     ]);
-    const onRpm = (machine: Machine, words: string): Promise<string> =>
-      machine.sh(`rpm --force-debian --nodeps ${words} 2>&1`);
+    const onRpm = (machine: Machine, args: string): Promise<string> =>
+      machine.sh(`rpm --force-debian --nodeps ${args} 2>&1`);
     for (const [machine, token] of tokens) {
       copyFileSync(join(directory, rpm), machine.path("root/ironmesh.rpm"));
       await onRpm(machine, "-i /root/ironmesh.rpm");
@@ -275,18 +275,18 @@ test.skipIf(!isHere)("purging keeps the CA of a config server", async () => {
 });
 
 test.skipIf(!isHere)("the .rpm holds the same files and does the same on a host", async () => {
-  const ask = (...words: readonly string[]): Promise<string> =>
-    runOrThrow([...words, join(directory, words[0] === "rpm" ? rpm : deb)]);
-  const inRpm = (await ask("rpm", "-qlp")).trim().split("\n");
+  const inspect = (...args: readonly string[]): Promise<string> =>
+    runOrThrow([...args, join(directory, args[0] === "rpm" ? rpm : deb)]);
+  const inRpm = (await inspect("rpm", "-qlp")).trim().split("\n");
   const listed = await runOrThrow(["sh", "-c", `dpkg-deb -c ${join(directory, deb)}`]);
   const inDeb = listed.split("\n").filter((line) => line.startsWith("-"));
   expect(inDeb.map((line) => line.replace(/.* \./, "")).sort()).toEqual(inRpm.sort());
-  const scripts = await ask("rpm", "-qp", "--scripts");
+  const scripts = await inspect("rpm", "-qp", "--scripts");
   const functions = readFileSync("systemd/packages/on-host.sh", "utf8").trim();
   expect(scripts.split(functions)).toHaveLength(5); // before and after installation and removal
   const postinst = await runOrThrow(["dpkg-deb", "-I", join(directory, deb), "postinst"]);
   expect(postinst).toContain(functions);
-  expect(await ask("rpm", "-qp", "--requires")).toContain("(nftables or (iptables and ipset))");
+  expect(await inspect("rpm", "-qp", "--requires")).toContain("(nftables or (iptables and ipset))");
 });
 
 test.skipIf(!isHere)("the SBOM lists what is in the executable, and no tool", async () => {

@@ -54,7 +54,7 @@ async function carryOut({ found, next = "" }: Finding): Promise<void> {
 
 const nameOf = ({ group, check }: Finding): string => `${group}/${check}`;
 
-async function mended(check: string, fault: Fault): Promise<void> {
+async function expectRemedyWorks(check: string, fault: Fault): Promise<void> {
   if ("here" in fault) await a.sh(fault.here);
   else await c.sh(fault.operator);
   await eventually(
@@ -76,5 +76,5 @@ async function mended(check: string, fault: Fault): Promise<void> {
 for (const [check, faults] of Object.entries(FAULTS))
   for (const [i, fault] of faults.entries())
     test.skipIf(!isHere)(`what check says of ${check} mends it (${i + 1})`, () =>
-      mended(check, fault),
+      expectRemedyWorks(check, fault),
     );

@@ -45,8 +45,8 @@ async function expectRefused(client: Promise<Finished>, reason: RegExp): Promise
 }
 
 function publish(repository: string, from: string, ...keys: readonly string[]): Promise<Finished> {
-  const words = ["--repository", at(repository), "--from", from, ...keys.map((k) => `--key=${k}`)];
-  return run([process.execPath, "build.ts", ...words], { env, timeoutMs: 200_000 });
+  const args = ["--repository", at(repository), "--from", from, ...keys.map((k) => `--key=${k}`)];
+  return run([process.execPath, "build.ts", ...args], { env, timeoutMs: 200_000 });
 }
 
 function copyOfGood(name: string): string {

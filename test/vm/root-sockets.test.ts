@@ -75,7 +75,7 @@ async function found(): Promise<readonly Finding[]> {
   const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
   return findings.filter(({ check }) => check === "opened-as-root");
 }
-const heard = (): Promise<string> => c.sh("cat /srv/heard");
+const received = (): Promise<string> => c.sh("cat /srv/heard");
 
 test.skipIf(!isHere)("count as root's, until the Workload names their slice", async () => {
   await apply("{ user: www-data }");
@@ -85,12 +85,12 @@ test.skipIf(!isHere)("count as root's, until the Workload names their slice", as
     return findings.length > 0 && findings;
   });
   expect(finding?.found).toMatch(/^perl \(pid \d+\) runs as uid 33 and calls 240\.240\.\S+:514 /);
-  expect(await heard()).toBe("");
+  expect(await received()).toBe("");
   c.write("etc/systemd/system/web.slice", "[Install]\nWantedBy=slices.target\n");
   c.write("etc/systemd/system/poller.service.d/slice.conf", "[Service]\nSlice=web.slice\n");
   await c.sh("systemctl daemon-reload; systemctl enable -q --now web.slice");
   await apply("{ slice: web.slice }");
   await c.sh("systemctl restart poller");
-  await eventually("it is heard", async () => (await heard()).includes("from 33"));
+  await eventually("it is heard", async () => (await received()).includes("from 33"));
   expect(await found()).toEqual([]);
 });

@@ -105,13 +105,13 @@ test.skipIf(!isHere)("join turns a clean machine into a serving member within 10
     const token = await joinToken(c, machine.name, accounts);
     shareRuntime(machine, "root/meshctl", "dist/meshctl");
     const from = performance.now();
-    const said = await machine.sh(`echo ${token} | /root/meshctl join - 2>&1`);
+    const output = await machine.sh(`echo ${token} | /root/meshctl join - 2>&1`);
     const tookMs = performance.now() - from;
     console.log(
-      `join on ${machine.name}, from a clean machine to serving: ${(tookMs / 1_000).toFixed(1)} s (must 10, goal 3): ${said.split("\n").at(-1)}`,
+      `join on ${machine.name}, from a clean machine to serving: ${(tookMs / 1_000).toFixed(1)} s (must 10, goal 3): ${output.split("\n").at(-1)}`,
     );
     expect(tookMs).toBeLessThan(10_000);
-    expect(said).toMatch(/^this host was checked: \d+ ok, \d+ warnings?, 0 errors$/m);
+    expect(output).toMatch(/^this host was checked: \d+ ok, \d+ warnings?, 0 errors$/m);
     await machine.sh("rm /root/meshctl");
   }
 });
@@ -189,10 +189,10 @@ test.skipIf(!isHere)(
       [a, "redirect"],
       [c, "server"],
     ] as const) {
-      const shown = await machine.sh(
+      const report = await machine.sh(
         `systemd-analyze security --no-pager ironmesh-${service} | tail -1`,
       );
-      const exposure = Number(/exposure level for \S+: ([0-9.]+)/.exec(shown)?.[1]);
+      const exposure = Number(/exposure level for \S+: ([0-9.]+)/.exec(report)?.[1]);
       console.log(`ironmesh-${service}: exposure ${exposure}`);
       expect(exposure).toBeLessThan(3);
     }
@@ -204,17 +204,17 @@ test.skipIf(!isHere)(
   "operators who are not root may ask the agent by --admin-group, for as long as its options name their group",
   async () => {
     const config = "/etc/ironmesh/agent.conf";
-    const ask = (user: string) =>
+    const statusAs = (user: string) =>
       a.exec("runuser", "-u", user, "--", "meshctl", "status", "--agent");
     await a.sh(
       `cp ${config} /root/agent.conf; groupadd operators; useradd -r -G operators ann; useradd -r bob`,
     );
     await a.sh(`echo admin-group operators >> ${config}; systemctl restart ironmesh-agent`);
     await untilServing(a);
-    expect((await ask("ann")).stdout).toMatch(/^host +a$/m);
-    expect((await ask("bob")).stderr).toContain("may not open the agent's admin socket");
+    expect((await statusAs("ann")).stdout).toMatch(/^host +a$/m);
+    expect((await statusAs("bob")).stderr).toContain("may not open the agent's admin socket");
     await a.sh(`mv /root/agent.conf ${config}; systemctl reload ironmesh-agent`);
-    expect((await ask("ann")).stderr).toContain("may not open the agent's admin socket");
+    expect((await statusAs("ann")).stderr).toContain("may not open the agent's admin socket");
     // A group that went must not keep the agent from serving.
     await a.sh("userdel ann; userdel bob; groupdel operators");
     await a.sh(`cp ${config} /root/agent.conf; echo admin-group operators >> ${config}`);
@@ -244,7 +244,7 @@ test.skipIf(!isHere)(
 const callsDuring = (act: () => Promise<void>, more = ""): Promise<Calls> =>
   callsOf(b, "http://reviews:9080/", act, more);
 /** Who asks for a name and hears nothing asks again (libc): no question of these calls may be lost. */
-const ASKED_AGAIN_MS = 5_000;
+const DNS_RETRY_MS = 5_000;
 /** One in ten lost a call once. */
 const RESTARTS = 10;
 const restartsOf = (machine: Machine): Promise<string> =>
@@ -279,17 +279,17 @@ test.skipIf(!isHere)(
   async () => {
     for (const machine of [a, b]) {
       const count = await restartsOf(machine);
-      const { answers, complaints, longestMs } = await callsDuring(async () => {
+      const { statuses, complaints, longestMs } = await callsDuring(async () => {
         await machine.sh("systemctl kill -s KILL ironmesh-agent");
         await untilRestarted(machine, count);
       });
-      const failed = answers.filter((answer) => answer !== "200");
+      const failed = statuses.filter((status) => status !== "200");
       console.log(
-        `kill -9 of the agent on ${machine.name}: ${answers.length} calls, ${failed.length} failed, the longest took ${longestMs.toFixed(0)} ms`,
+        `kill -9 of the agent on ${machine.name}: ${statuses.length} calls, ${failed.length} failed, the longest took ${longestMs.toFixed(0)} ms`,
       );
       expect(failed.length).toBeLessThanOrEqual(1); // the one that was under way
       expect(complaints).not.toMatch(/refused/i);
-      expect(longestMs).toBeLessThan(ASKED_AGAIN_MS);
+      expect(longestMs).toBeLessThan(DNS_RETRY_MS);
     }
   },
 );
@@ -298,7 +298,7 @@ test.skipIf(!isHere)(
   "systemctl restart loses no call, also of those that may not be repeated",
   async () => {
     for (const machine of [a, b]) {
-      const { answers, longestMs } = await callsDuring(async () => {
+      const { statuses, longestMs } = await callsDuring(async () => {
         for (let time = 0; time < RESTARTS; time++) {
           await machine.sh("systemctl restart ironmesh-agent");
           await untilServing(machine);
@@ -306,10 +306,10 @@ test.skipIf(!isHere)(
         }
       }, "-d told");
       console.log(
-        `${RESTARTS} restarts of the agent on ${machine.name}: ${answers.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
+        `${RESTARTS} restarts of the agent on ${machine.name}: ${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
       );
-      expect(answers.filter((answer) => answer !== "200")).toEqual([]);
-      expect(longestMs).toBeLessThan(ASKED_AGAIN_MS);
+      expect(statuses.filter((status) => status !== "200")).toEqual([]);
+      expect(longestMs).toBeLessThan(DNS_RETRY_MS);
     }
   },
 );
@@ -324,17 +324,17 @@ test.skipIf(!isHere)(
       await machine.sh(
         "cp /usr/local/bin/meshctl /root/next; mv /root/next /usr/local/bin/meshctl",
       );
-      const { answers, longestMs } = await callsDuring(async () => {
+      const { statuses, longestMs } = await callsDuring(async () => {
         await machine.sh("systemctl reload ironmesh-agent");
         await untilServing(machine);
       });
       const now = await pidOf(machine);
       console.log(
-        `reload of the agent on ${machine.name}: process ${pid} -> ${now}, ${answers.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
+        `reload of the agent on ${machine.name}: process ${pid} -> ${now}, ${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
       );
       expect(now).not.toBe(pid);
       expect(await machine.sh(`readlink /proc/${now}/exe`)).toBe("/usr/local/bin/meshctl");
-      expect(answers.filter((answer) => answer !== "200")).toEqual([]);
+      expect(statuses.filter((status) => status !== "200")).toEqual([]);
       expect(await machine.sh("systemctl is-active ironmesh-agent")).toBe("active");
       // Past the watchdog's time: it is fed by the new process.
       await Bun.sleep(10_000);

@@ -114,7 +114,7 @@ beforeAll(async () => {
     readFileSync(new URL("./probes/sessions.py", import.meta.url), "utf8"),
   );
   await start(b, "sessions", "client", "python3 /srv/sessions.py");
-  await untilAllGoOn();
+  await untilAllProgress();
   links = await clusterLinks();
   expect(links).not.toBe("");
 });
@@ -137,14 +137,14 @@ function sessions(): Sessions {
 }
 
 /** Each session makes two more rounds: one may have begun before. */
-async function untilAllGoOn(mayFail: readonly string[] = []): Promise<void> {
+async function untilAllProgress(mayFail: readonly string[] = []): Promise<void> {
   const before = sessions();
   const watched = () => Object.entries(sessions()).filter(([name]) => !mayFail.includes(name));
-  const goesOn = ([name, { rounds, error }]: [string, Sessions[string]]): boolean =>
+  const hasProgressed = ([name, { rounds, error }]: [string, Sessions[string]]): boolean =>
     error !== "" || rounds > (before[name]?.rounds ?? 0) + 2;
-  const all = () => watched().length === 5 - mayFail.length && watched().every(goesOn);
+  const all = () => watched().length === 5 - mayFail.length && watched().every(hasProgressed);
   await eventually("all sessions go on", all, PATIENCE_MS).catch(() => {});
-  const stuck = watched().filter((one) => one[1].error !== "" || !goesOn(one));
+  const stuck = watched().filter((one) => one[1].error !== "" || !hasProgressed(one));
   if (stuck.length === 0 && all()) return;
   const logs = [a, b].map((machine) =>
     machine.sh("journalctl -o cat -n 20 -u ironmesh-agent -u sessions"),
@@ -177,7 +177,7 @@ async function tenTimes(command: string): Promise<void> {
   for (let time = 0; time < TIMES; time++) {
     for (const machines of time % 2 === 0 ? [[a, b]] : [[a], [b]]) {
       await Promise.all(machines.map((machine) => machine.sh(command)));
-      await untilAllGoOn();
+      await untilAllProgress();
     }
   }
   console.log(`after ${TIMES} times ${command}: ${JSON.stringify(sessions())}`);
@@ -189,7 +189,7 @@ test.skipIf(!isHere)(
   async () => {
     await tenTimes("meshctl upgrade");
     for (const machine of [a, b]) await untilOneAgent(machine);
-    await untilAllGoOn();
+    await untilAllProgress();
     const resumed =
       "curl -s 127.0.0.1:15020/metrics | awk '/^ironmesh_connections_resumed_total/ { print $2 }'";
     expect(Number(await b.sh(resumed))).toBeGreaterThanOrEqual(6);
@@ -214,7 +214,7 @@ test.skipIf(!isHere)(
       await Promise.all(machines.map((machine) => machine.sh(KILL)));
       await b.sh("rm /srv/quiet");
       for (const machine of machines) await untilServing(machine);
-      await untilAllGoOn(BUSY);
+      await untilAllProgress(BUSY);
     }
     await eventually("the download fails", () => sessions()["download"]?.error !== "", PATIENCE_MS);
     expect(sessions()["download"]?.error).toStartWith("ConnectionResetError");

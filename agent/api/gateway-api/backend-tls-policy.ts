@@ -5,12 +5,12 @@ import { hostname, resourceName } from "../schema/route-refs.ts";
 import {
   across,
   fields,
-  filledList,
   isAddress,
   list,
+  nonEmptyList,
   type Report,
 } from "../schema/schema-parts.ts";
-import { authoritiesRef } from "./listener-tls.ts";
+import { caCertificateRef } from "./listener-tls.ts";
 
 const targetRef = fields({
   group: z
@@ -54,7 +54,7 @@ const validation = fields({
     .describe(
       "Server name that the backend is asked for. Its certificate must be for it, unless subjectAltNames say otherwise.",
     ),
-  caCertificateRefs: list(fields(authoritiesRef))
+  caCertificateRefs: list(fields(caCertificateRef))
     .max(8)
     .optional()
     .describe("Authorities that the backend's certificate must come from."),
@@ -91,7 +91,7 @@ function checkTargets(refs: TargetRef[], report: Report): void {
 
 export const backendTlsPolicySpec = fields(
   {
-    targetRefs: filledList(targetRef)
+    targetRefs: nonEmptyList(targetRef)
       .max(16)
       .check(across(checkTargets))
       .describe("What is called so. Of several policies for the same the oldest holds."),

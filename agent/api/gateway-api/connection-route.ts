@@ -2,13 +2,13 @@
 // https://gateway-api.sigs.k8s.io/reference/spec/#tcproute
 import type * as z from "zod";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
-import { across, fields, filledList, isAddress, list } from "../schema/schema-parts.ts";
+import { across, fields, isAddress, list, nonEmptyList } from "../schema/schema-parts.ts";
 
 const rulesFor = (what: "connections" | "datagrams") =>
   list(
     fields({
       name: resourceName.optional().describe("Shown in logs. Default: its number, from 0."),
-      backendRefs: filledList(fields({ ...backend, weight })).describe(
+      backendRefs: nonEmptyList(fields({ ...backend, weight })).describe(
         `Where the ${what} go. One that does not exist, or that is not allowed, refuses its share.`,
       ),
     }),
@@ -27,7 +27,7 @@ export type TcpRouteSpec = z.infer<typeof tcpRouteSpec>;
 export const tlsRouteSpec = fields(
   {
     parentRefs,
-    hostnames: filledList(
+    hostnames: nonEmptyList(
       hostname.refine((name) => !isAddress(name), {
         error: "must be a name: a ClientHello names no address",
       }),

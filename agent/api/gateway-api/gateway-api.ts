@@ -1,16 +1,16 @@
 // gateway.networking.k8s.io Gateway, GatewayClass and ReferenceGrant: ports at the edge, as Kubernetes' Gateway API writes them.
 // https://gateway-api.sigs.k8s.io/reference/spec/
 import * as z from "zod";
-import { edgePort } from "../schema/gateway-port.ts";
+import { gatewayPort } from "../schema/gateway-port.ts";
 import { TERMINATE_MODE } from "../schema/policy-values.ts";
 import { groupName, hostname, kindName, resourceName } from "../schema/route-refs.ts";
 import {
   across,
   fields,
-  filledList,
   labels,
   list,
   nonEmpty,
+  nonEmptyList,
   port,
   type Report,
 } from "../schema/schema-parts.ts";
@@ -70,7 +70,7 @@ const listener = fields({
     .describe(
       "Host that clients may ask for here, or `*.x` for all below x. A request belongs to the listener that names its host most exactly. Default: every host.",
     ),
-  port: edgePort.describe("Port on which the agent listens. It needs no root, also below 1024."),
+  port: gatewayPort.describe("Port on which the agent listens. It needs no root, also below 1024."),
   protocol: z
     .enum(PROTOCOLS, {
       error: ({ input }) =>
@@ -84,12 +84,12 @@ const listener = fields({
 });
 
 function checkListeners(all: ListenerSpec[], report: Report): void {
-  const placeOf = ({ port: at, protocol, hostname: host }: ListenerSpec): string =>
+  const keyOf = ({ port: at, protocol, hostname: host }: ListenerSpec): string =>
     `${at} ${protocol} ${host}`;
   all.forEach((one, i) => {
     const before = all.slice(0, i);
     if (before.some(({ name }) => name === one.name)) report("is there twice", i, "name");
-    const other = before.findIndex((it) => placeOf(it) === placeOf(one));
+    const other = before.findIndex((it) => keyOf(it) === keyOf(one));
     if (other >= 0) report(`has port, protocol and hostname of listener ${other}: change one`, i);
     if ((one.protocol === "TCP" || one.protocol === "UDP") && one.hostname !== undefined)
       report(`holds for no ${one.protocol}: its clients name no host`, i, "hostname");
@@ -113,7 +113,7 @@ function checkTls({ protocol, tls: given }: ListenerSpec, report: Report): void 
       report("holds only for mode Terminate", name);
 }
 
-export const listeners = filledList(listener).check(across(checkListeners));
+export const listeners = nonEmptyList(listener).check(across(checkListeners));
 
 export const listenersSpec = fields(
   {
@@ -192,7 +192,7 @@ export const gatewayClassSpec = fields(
 export type GatewayClassSpec = z.infer<typeof gatewayClassSpec>;
 
 export const referenceGrantSpec = fields({
-  from: filledList(
+  from: nonEmptyList(
     fields({
       group: groupName.describe("Group of the kind."),
       kind: kindName.describe(
@@ -201,7 +201,7 @@ export const referenceGrantSpec = fields({
       namespace: resourceName.describe("Where the resources are that may name others here."),
     }),
   ).describe("Who may name them, any of these."),
-  to: filledList(
+  to: nonEmptyList(
     fields({
       group: groupName.describe('`""` for both.'),
       kind: kindName.describe("Service or Secret."),

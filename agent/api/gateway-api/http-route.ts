@@ -18,7 +18,7 @@ import {
 import { backendFilters, type FilterSpec, filters } from "./route-filters.ts";
 
 const TYPES = ["Exact", "RegularExpression"] as const;
-const compared = z
+const matchType = z
   .enum(TYPES)
   .optional()
   .describe("Exact, the default, or RegularExpression: RE2, for the whole value.");
@@ -33,7 +33,7 @@ function checkRegex({ type, value = "" }: Compared, report: Report): void {
 }
 
 /** What no request has: the path of each is normalised before anybody reads it. */
-const STRANGE_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
+const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
 const pathMatch = fields({
   type: z
     .enum(["PathPrefix", "Exact", "RegularExpression"])
@@ -50,14 +50,14 @@ const pathMatch = fields({
   across((given, report) => {
     checkRegex(given, report);
     const { type, value = "/" } = given;
-    if (type !== "RegularExpression" && (!value.startsWith("/") || STRANGE_PATH.test(value)))
+    if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
       report("must be a path from `/` on, without `//`, `/../`, query and fragment", "value");
   }),
 );
 
 export const headersMatched = list(
   fields({
-    type: compared,
+    type: matchType,
     name: headerName.describe("Header, in any case."),
     value: z.string().describe("Its value."),
   }).check(across(checkRegex)),
@@ -72,7 +72,7 @@ const match = fields({
   headers: headersMatched.optional().describe("Its headers, all of these."),
   queryParams: list(
     fields({
-      type: compared,
+      type: matchType,
       name: nonEmpty.describe("Parameter."),
       value: z.string().describe("Its value, not percent-decoded."),
     }).check(across(checkRegex)),
@@ -113,12 +113,12 @@ function checkRule(rule: RuleSpec, report: Report): void {
   const { matches = [], backendRefs = [] } = rule;
   const check = (
     { requestRedirect, urlRewrite }: UrlFilters,
-    ...place: readonly (string | number)[]
+    ...fieldPath: readonly (string | number)[]
   ): void => {
     const field = requestRedirect === undefined ? "urlRewrite" : "requestRedirect";
     const replaces = (requestRedirect ?? urlRewrite)?.path?.replacePrefixMatch !== undefined;
     if (replaces && matches.some(({ path }) => (path?.type ?? "PathPrefix") !== "PathPrefix"))
-      report("needs matches of type PathPrefix alone", ...place, field, "path", "type");
+      report("needs matches of type PathPrefix alone", ...fieldPath, field, "path", "type");
   };
   const ofRule = rule.filters ?? [];
   ofRule.forEach((filter, i) => {
@@ -126,13 +126,16 @@ function checkRule(rule: RuleSpec, report: Report): void {
   });
   backendRefs.forEach(({ filters: own = [] }, i) => {
     own.forEach((filter, j) => {
-      const place = ["backendRefs", i, "filters", j] as const;
-      check(filter, ...place);
+      const fieldPath = ["backendRefs", i, "filters", j] as const;
+      check(filter, ...fieldPath);
       if (filter.requestRedirect === undefined && filter.urlRewrite === undefined) return;
       if (backendRefs.length > 1)
-        report("holds only for the only backend of a rule: write it for the whole rule", ...place);
+        report(
+          "holds only for the only backend of a rule: write it for the whole rule",
+          ...fieldPath,
+        );
       else if (ofRule.some((one) => (one.requestRedirect ?? one.urlRewrite) !== undefined))
-        report("must not be there besides that of the rule", ...place);
+        report("must not be there besides that of the rule", ...fieldPath);
     });
   });
 }

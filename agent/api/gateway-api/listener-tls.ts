@@ -9,7 +9,7 @@ import {
   TERMINATE_MODES,
 } from "../schema/policy-values.ts";
 import { resourceName } from "../schema/route-refs.ts";
-import { across, fields, filledList, list, port } from "../schema/schema-parts.ts";
+import { across, fields, list, nonEmptyList, port } from "../schema/schema-parts.ts";
 
 const group = z.literal("").optional().describe("Kubernetes' own.");
 const namespace = resourceName
@@ -26,15 +26,15 @@ const secretRef = {
 };
 
 /** What a ConfigMap of Kubernetes holds as `ca.crt` is part of a credential here. */
-export const authoritiesRef = {
+export const caCertificateRef = {
   group,
   kind: z.enum(["ConfigMap", "Secret"]).describe("Both mean a credential here."),
   name: resourceName.describe(
     "The credential that has them as `ca.crt`: `meshctl secret create NAME --ca FILE`.",
   ),
 };
-const caCertificateRefs = filledList(
-  fields({ ...authoritiesRef, namespace }, { named: "AuthoritiesRef" }),
+const caCertificateRefs = nonEmptyList(
+  fields({ ...caCertificateRef, namespace }, { named: "AuthoritiesRef" }),
 )
   .max(8)
   .describe("Authorities whose clients are believed.");

@@ -13,8 +13,8 @@ import {
   across,
   atLeast,
   fields,
-  filledList,
   list,
+  nonEmptyList,
   port,
   type Report,
   wholePercent,
@@ -194,7 +194,7 @@ export const grpcFilters = list(
 ).check(across(checkFilters));
 
 /** Of one backend among several; redirects and rewrites only where it is the only one. */
-export const backendFilters = filledList(
+export const backendFilters = nonEmptyList(
   fields(
     {
       type: z

@@ -1,7 +1,7 @@
 // ironmesh.dev/v1 ConcurrencyLimit: how many requests a workload works on at once, and whose are next when there are more. Ours, since Istio has none: its users write Envoy's
 // adaptive concurrency filter into an EnvoyFilter, which refuses whoever comes last.
 import type * as z from "zod";
-import { atLeast, duration, fields, filledList, nonEmpty } from "../schema/schema-parts.ts";
+import { atLeast, duration, fields, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
 import { selector } from "../security/security.ts";
 
 /** Arithmetic is done in 32 bits. */
@@ -22,7 +22,7 @@ const queue = fields({
 });
 
 const share = fields({
-  principals: filledList(nonEmpty).describe(
+  principals: nonEmptyList(nonEmpty).describe(
     "Source identities, as in an AuthorizationPolicy: `cluster.local/ns/default/sa/web`, `*` at one end.",
   ),
   weight: count(WEIGHT_MAX).describe(
@@ -38,7 +38,7 @@ export const concurrencyLimitSpec = fields({
       "Requests that the workload answers at once on a host, until its answer begins. Where most keep their place for longer than `queue.timeout`, one place of three or more stays free for callers that come anew. Default: measured, by how long answers take.",
     ),
   queue: queue.optional().describe("For requests beyond it."),
-  weights: filledList(share)
+  weights: nonEmptyList(share)
     .max(64)
     .optional()
     .describe("The first that names a caller holds. Default: everybody has weight 1."),

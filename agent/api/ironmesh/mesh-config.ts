@@ -2,14 +2,14 @@
 // an IstioOperator. https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
-import { across, duration, fields, filledList, list, nonEmpty } from "../schema/schema-parts.ts";
+import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
 import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-providers.ts";
 import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "../telemetry/provider-headers.ts";
 import { providerService } from "../telemetry/provider-service.ts";
 
 /** As AuthorizationPolicy writes patterns, of names in any case. */
-const headerNames = filledList(
+const headerNames = nonEmptyList(
   z
     .string()
     .regex(/^(?:\*?[!#$%&'+\-.^_`|~0-9A-Za-z]{1,256}|[!#$%&'+\-.^_`|~0-9A-Za-z]{1,256}\*|\*)$/, {
@@ -20,7 +20,7 @@ const headerNames = filledList(
 const BODY_BYTES_MAX = 1_048_576;
 
 /** What both forms of an outside authority have. */
-const authority = {
+const extAuthzFields = {
   ...providerService("authority"),
   timeout: duration
     .optional()
@@ -64,14 +64,14 @@ const extensionProvider = fields(
     name: nonEmpty.describe(
       "The name by which an AuthorizationPolicy or a Telemetry refers to it.",
     ),
-    envoyExtAuthzGrpc: fields(authority)
+    envoyExtAuthzGrpc: fields(extAuthzFields)
       .optional()
       .describe(
         "An authority that speaks Envoy's ext_authz by gRPC, such as Open Policy Agent. Its port must be of protocol GRPC or HTTP2.",
       ),
     envoyExtAuthzHttp: fields(
       {
-        ...authority,
+        ...extAuthzFields,
         pathPrefix: z
           .string()
           .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
@@ -173,7 +173,7 @@ export const meshConfigSpec = fields(
       .describe(
         "How the path of a request is written before policies and routes read it. Apps get it like that. Choose what your apps do themselves: what they read in another way than the policies passes these by. Default: BASE.",
       ),
-    extensionProviders: filledList(extensionProvider)
+    extensionProviders: nonEmptyList(extensionProvider)
       .max(64)
       .check(
         across((providers, report) => {

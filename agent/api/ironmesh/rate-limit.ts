@@ -2,7 +2,14 @@
 // Envoy's local rate limit filter into an EnvoyFilter. Words and shapes are AuthorizationPolicy's where they mean the same.
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
-import { across, atLeast, dnsLabel, duration, fields, filledList } from "../schema/schema-parts.ts";
+import {
+  across,
+  atLeast,
+  dnsLabel,
+  duration,
+  fields,
+  nonEmptyList,
+} from "../schema/schema-parts.ts";
 import { operation, selector } from "../security/security.ts";
 
 /** Most tokens a bucket holds: its arithmetic is done in 32 bits. */
@@ -40,7 +47,7 @@ const by = fields({
 
 const limit = fields({
   name: dnsLabel.describe("What the answer, the log and `ironmesh_rate_limited_total` call it."),
-  to: filledList(fields({ operation: operation.describe("All that is given must hold.") }))
+  to: nonEmptyList(fields({ operation: operation.describe("All that is given must hold.") }))
     .optional()
     .describe(
       "The requests it counts, a route: any of these. Default: every request, and on UDP ports every datagram; an operation of nothing but ports counts datagrams too.",
@@ -72,7 +79,7 @@ const limit = fields({
 
 export const rateLimitSpec = fields({
   selector,
-  limits: filledList(limit)
+  limits: nonEmptyList(limit)
     .max(64)
     .check(
       across((limits, report) => {

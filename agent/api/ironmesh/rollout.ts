@@ -7,8 +7,8 @@ import {
   destinationHost,
   duration,
   fields,
-  filledList,
   nonEmpty,
+  nonEmptyList,
   type Report,
   subsetName,
   wholePercent,
@@ -37,7 +37,7 @@ interface Versions {
   readonly cookie?: string | undefined;
 }
 
-function tellVersionsApart({ from, to, steps = [], cookie }: Versions, report: Report): void {
+function checkRollout({ from, to, steps = [], cookie }: Versions, report: Report): void {
   if (from.host === to.host && from.subset === to.subset) report("is the same as `from`", "to");
   else if (from.host === to.host && (from.subset ?? to.subset) !== undefined)
     for (const [name, { subset }] of Object.entries({ from, to }))
@@ -55,7 +55,7 @@ function tellVersionsApart({ from, to, steps = [], cookie }: Versions, report: R
 export const rolloutSpec = fields({
   from: version.describe("The version that has the requests now."),
   to: version.describe("The version that is to get them."),
-  steps: filledList(wholePercent)
+  steps: nonEmptyList(wholePercent)
     .max(STEPS_MAX)
     .optional()
     .describe(
@@ -72,5 +72,5 @@ export const rolloutSpec = fields({
     .describe(
       "Clients that send this cookie stay with their version while it gets the same share or more. Those without it are given one. Default: each request goes by chance.",
     ),
-}).check(across(tellVersionsApart));
+}).check(across(checkRollout));
 export type RolloutSpec = z.infer<typeof rolloutSpec>;

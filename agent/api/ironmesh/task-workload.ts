@@ -3,7 +3,7 @@
 import type * as z from "zod";
 import { portProtocolName } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";
-import { callersPort, servicesWith } from "./workload-services.ts";
+import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
 const mesosTasks = fields({
   principal: nonEmpty
@@ -31,7 +31,7 @@ const nomadTasks = fields({
 });
 
 const servicePort = fields({
-  port: callersPort,
+  port: servicePortNumber,
   name: dnsLabel.optional().describe("Name of the port, as in a Workload."),
   protocol: portProtocolName.optional().describe("As in a Workload."),
   taskPort: nonEmpty

@@ -1,6 +1,6 @@
 // The `services` of a Workload and of a TaskWorkload. The two differ only in how a port names the app's port.
 import type * as z from "zod";
-import { saysUdp } from "../schema/port-protocol.ts";
+import { isUdpPort } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, list, port } from "../schema/schema-parts.ts";
 
 interface ServicePort {
@@ -9,7 +9,7 @@ interface ServicePort {
   readonly protocol?: string | undefined;
 }
 
-export const callersPort = port.describe("Port that callers use.");
+export const servicePortNumber = port.describe("Port that callers use.");
 
 /** A list of services with distinct names. Each has at least one port, and no port twice. */
 export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Port>) {
@@ -17,7 +17,7 @@ export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Po
     across((all, report) => {
       if (all.length === 0) report("must not be empty");
       all.forEach((p, i) => {
-        if (all.findIndex((q) => q.port === p.port && saysUdp(q) === saysUdp(p)) !== i)
+        if (all.findIndex((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)) !== i)
           report(`is declared twice: ${p.port}`, i, "port");
       });
     }),

@@ -1,7 +1,7 @@
 // ironmesh.dev Workload: which local processes are who, and which services they back. Ours, not Istio's.
 import * as z from "zod";
 import { CGROUPS_MAX, isCgroupPath } from "../../base/net/cgroup-path.ts";
-import { portProtocolName, saysUdp } from "../schema/port-protocol.ts";
+import { isUdpPort, portProtocolName } from "../schema/port-protocol.ts";
 import { readinessProbe } from "../schema/probe.ts";
 import {
   across,
@@ -15,7 +15,7 @@ import {
   nonEmpty,
   port,
 } from "../schema/schema-parts.ts";
-import { callersPort, servicesWith } from "./workload-services.ts";
+import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
 const id = (what: string) =>
   z.int().refine((v) => v >= 0 && v < 2 ** 32 - 1, { error: `must be a ${what}` });
@@ -84,7 +84,7 @@ const processes = fields(
 );
 
 const servicePort = fields({
-  port: callersPort,
+  port: servicePortNumber,
   name: dnsLabel
     .optional()
     .describe(
@@ -104,7 +104,7 @@ const servicePort = fields({
     ),
 }).check(
   across((given, report) => {
-    if (given.whileAgentIsDown === "OPEN" && saysUdp(given))
+    if (given.whileAgentIsDown === "OPEN" && isUdpPort(given))
       report("cannot be OPEN for UDP", "whileAgentIsDown");
   }),
 );

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { clientTls, unreadFields } from "./client-tls.ts";
+import { clientTls, ignoredTlsFields } from "./client-tls.ts";
 
 test("a mode takes the fields that it reads, and needs those that it cannot do without", () => {
   const problems = (tls: object): string[] =>
@@ -21,8 +21,10 @@ test("a mode takes the fields that it reads, and needs those that it cannot do w
     "privateKey is missing: MUTUAL needs it",
   ]);
   expect(problems({ mode: "DISABLE", sni: "a.example", insecureSkipVerify: true })).toEqual([]);
-  expect(unreadFields({ mode: "SIMPLE", privateKey, sni: "a" })).toEqual(["privateKey"]);
-  expect(unreadFields({ mode: "ISTIO_MUTUAL", subjectAltNames: ["a"], sni: "a" })).toEqual(["sni"]);
+  expect(ignoredTlsFields({ mode: "SIMPLE", privateKey, sni: "a" })).toEqual(["privateKey"]);
+  expect(ignoredTlsFields({ mode: "ISTIO_MUTUAL", subjectAltNames: ["a"], sni: "a" })).toEqual([
+    "sni",
+  ]);
   expect(problems({ mode: "SIMPLE", caCertificates: "ca.pem" })).toEqual([
     "caCertificates must be the absolute path of a file on the callers' hosts",
   ]);

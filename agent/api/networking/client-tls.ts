@@ -1,7 +1,7 @@
 // How a client's agent secures connections to endpoints: Istio's ClientTLSSettings.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#ClientTLSSettings
 import * as z from "zod";
-import { across, fields, filledList, nonEmpty, type Report } from "../schema/schema-parts.ts";
+import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
 import { CREDENTIAL_NAME } from "../session/credentials.ts";
 
 const path = z
@@ -63,7 +63,7 @@ export const clientTls = fields(
       .describe(
         "Server name that is asked for. Default: the Host of each request; for TCP, of the service.",
       ),
-    subjectAltNames: filledList(nonEmpty)
+    subjectAltNames: nonEmptyList(nonEmpty)
       .optional()
       .describe(
         "The server's certificate must be for one of these names, addresses or URIs. Default: for the server name. With ISTIO_MUTUAL: identities that are accepted.",
@@ -76,9 +76,9 @@ export const clientTls = fields(
   {
     named: "ClientTls",
   },
-).check(across(checkFiles), across(checkSkipping));
+).check(across(checkFiles), across(checkSkipVerify));
 
-interface Given {
+interface ClientTlsFields {
   readonly mode: string;
   readonly insecureSkipVerify?: boolean | undefined;
   readonly credentialName?: string | undefined;
@@ -89,7 +89,7 @@ interface Given {
   readonly subjectAltNames?: readonly string[] | undefined;
 }
 
-function checkFiles(given: Given, report: Report): void {
+function checkFiles(given: ClientTlsFields, report: Report): void {
   if (given.credentialName !== undefined) {
     for (const name of ["caCertificates", "clientCertificate", "privateKey"] as const)
       if (given[name] !== undefined) report("must not be there with credentialName", name);
@@ -98,21 +98,21 @@ function checkFiles(given: Given, report: Report): void {
       if (given[name] === undefined) report("is missing: MUTUAL needs it", name);
 }
 
-function checkSkipping(given: Given, report: Report): void {
+function checkSkipVerify(given: ClientTlsFields, report: Report): void {
   const { mode, insecureSkipVerify } = given;
-  if (insecureSkipVerify !== true || !isOutside(mode)) return;
+  if (insecureSkipVerify !== true || !isExternalMode(mode)) return;
   const idle = ["caCertificates", "subjectAltNames", "caCrl"] as const;
   for (const name of mode === "SIMPLE" ? ([...idle, "credentialName"] as const) : idle)
     if (given[name] !== undefined)
       report("must not be there with insecureSkipVerify, which verifies nothing", name);
 }
 
-const isOutside = (mode: string): boolean => mode === "SIMPLE" || mode === "MUTUAL";
+const isExternalMode = (mode: string): boolean => mode === "SIMPLE" || mode === "MUTUAL";
 
 type Field = (typeof READ_BY)["MUTUAL"][number];
 
 /** Fields that its mode does not read. */
-export function unreadFields(tls: z.infer<typeof clientTls>): readonly Field[] {
+export function ignoredTlsFields(tls: z.infer<typeof clientTls>): readonly Field[] {
   const read: readonly Field[] = READ_BY[tls.mode];
   return READ_BY.MUTUAL.filter((name) => tls[name] !== undefined && !read.includes(name));
 }

@@ -4,7 +4,7 @@ import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
 import { headerName } from "../schema/http-fields.ts";
 import { across, duration, fields, list } from "../schema/schema-parts.ts";
-import { one } from "./http-match.ts";
+import { singleStringMatch } from "./http-match.ts";
 
 const METHODS = [
   ...["*", "GET", "HEAD", "POST", "PUT", "PATCH"],
@@ -14,7 +14,7 @@ const METHODS = [
 const EXPOSED_CHARS_MAX = 640;
 
 export const corsPolicy = fields({
-  allowOrigins: list(one)
+  allowOrigins: list(singleStringMatch)
     .optional()
     .describe('Origins whose pages may call, any of these: `exact: "https://a.example"`.'),
   allowOrigin: list(z.string())

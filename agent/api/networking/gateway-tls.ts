@@ -1,7 +1,7 @@
 // How a Gateway's server speaks TLS with its clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/#ServerTLSSettings
 import * as z from "zod";
-import { across, fields, filledList, nonEmpty, type Report } from "../schema/schema-parts.ts";
+import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
 import { CREDENTIAL_NAME } from "../session/credentials.ts";
 
 const file = nonEmpty.check(
@@ -43,13 +43,13 @@ export const gatewayTls = fields({
     .describe(
       "The certificate, by its name: `meshctl secret create NAME` gives it to the config server, which sends it to the hosts that serve it. Or those hosts have `tls.crt` and `tls.key` in `/etc/ironmesh/credentials/NAME`, and `ca.crt` for MUTUAL; these come first. What changes holds for the next connection.",
     ),
-  credentialNames: filledList(credential)
+  credentialNames: nonEmptyList(credential)
     .max(4)
     .optional()
     .describe("The same for several, such as one of RSA and one of ECDSA."),
   serverCertificate: file.optional().describe("The certificate, by a file on those hosts. PEM."),
   privateKey: file.optional().describe("Its key. PEM."),
-  tlsCertificates: filledList(
+  tlsCertificates: nonEmptyList(
     fields({
       serverCertificate: file.describe("The certificate's file."),
       privateKey: file.describe("Its key's file."),
@@ -64,22 +64,22 @@ export const gatewayTls = fields({
   caCertCredentialName: credential
     .optional()
     .describe("The same, by the name of the credential that has them as `ca.crt`."),
-  caCertCredentialNames: filledList(credential)
+  caCertCredentialNames: nonEmptyList(credential)
     .max(8)
     .optional()
     .describe("The same for several credentials: clients of each authority are believed."),
   caCrl: file.optional().describe("Certificates of clients that were revoked. PEM."),
-  subjectAltNames: filledList(nonEmpty)
+  subjectAltNames: nonEmptyList(nonEmpty)
     .optional()
     .describe("Alternative names of a client's certificate. It must have one of these."),
-  verifyCertificateHash: filledList(
+  verifyCertificateHash: nonEmptyList(
     z.string().regex(/^(?:[0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2}$/, {
       error: "must be a SHA-256 in hexadecimal digits",
     }),
   )
     .optional()
     .describe("SHA-256 of clients' certificates. Others are refused."),
-  verifyCertificateSpki: filledList(
+  verifyCertificateSpki: nonEmptyList(
     z.string().regex(/^[0-9A-Za-z+/]{43}=$/, { error: "must be a SHA-256 in base64" }),
   )
     .optional()
@@ -90,7 +90,7 @@ export const gatewayTls = fields({
     .describe("Lets clients in whose certificate nobody vouches for. Default false."),
   minProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_2."),
   maxProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_3."),
-  cipherSuites: filledList(cipherSuite)
+  cipherSuites: nonEmptyList(cipherSuite)
     .optional()
     .describe(
       "Of TLS 1.2 and older. Those of TLS 1.3 (`TLS_...`) cannot be chosen, and are not used, as in Istio. Default: the secure ones.",
@@ -111,12 +111,12 @@ function checkTls(given: TlsSpec, report: Report): void {
   if (["SIMPLE", "MUTUAL", "OPTIONAL_MUTUAL"].includes(mode) && ways.length === 0)
     report(`needs a certificate for ${mode}: credentialName, or serverCertificate and privateKey`);
   const isMutual = mode === "MUTUAL" || mode === "OPTIONAL_MUTUAL";
-  const above = (
+  const caFields = (
     ["caCertificates", "caCertCredentialName", "caCertCredentialNames"] as const
   ).filter((name) => given[name] !== undefined);
-  if (above.length > 1) report(`must have only one of ${above.join(", ")}`);
-  const hasAuthorities = given.credentialName ?? above[0];
-  if (isMutual && hasAuthorities === undefined)
+  if (caFields.length > 1) report(`must have only one of ${caFields.join(", ")}`);
+  const hasCa = given.credentialName ?? caFields[0];
+  if (isMutual && hasCa === undefined)
     report(`needs the authorities of its clients for ${mode}`, "caCertificates");
 }
 

@@ -1,18 +1,18 @@
 // networking.istio.io Gateway: ports on which hosts at the edge take clients from outside.
 // https://istio.io/latest/docs/reference/config/networking/gateway/
 import * as z from "zod";
-import { edgePort } from "../schema/gateway-port.ts";
+import { gatewayPort } from "../schema/gateway-port.ts";
 import {
   across,
   cidr,
   dnsLabel,
   fields,
-  filledList,
   isAddress,
   isDomain,
   isWildcardDomain,
   labels,
   nonEmpty,
+  nonEmptyList,
   port,
   type Report,
 } from "../schema/schema-parts.ts";
@@ -22,9 +22,10 @@ import { gatewayTls } from "./gateway-tls.ts";
 const HTTP = ["HTTP", "HTTP2", "GRPC", "GRPC-WEB"];
 const OPAQUE = ["TCP", "MONGO", "MYSQL", "REDIS"];
 const TLS = ["HTTPS", "TLS"];
-export const saysHttp = (protocol: string): boolean => HTTP.includes(protocol.toUpperCase());
-export const saysTls = (protocol: string): boolean => TLS.includes(protocol.toUpperCase());
-export const saysGrpcWeb = (protocol: string): boolean => protocol.toUpperCase() === "GRPC-WEB";
+export const isHttpProtocol = (protocol: string): boolean => HTTP.includes(protocol.toUpperCase());
+export const isTlsProtocol = (protocol: string): boolean => TLS.includes(protocol.toUpperCase());
+export const isGrpcWebProtocol = (protocol: string): boolean =>
+  protocol.toUpperCase() === "GRPC-WEB";
 export const isHttps = (protocol: string): boolean => protocol.toUpperCase() === "HTTPS";
 
 const protocol = z.string().check(
@@ -55,7 +56,7 @@ const serverHost = z.string().check(
 
 const server = fields({
   port: fields({
-    number: edgePort.describe(
+    number: gatewayPort.describe(
       "Port on which the agent listens. It needs no root, also below 1024.",
     ),
     name: nonEmpty.describe("Shown in logs."),
@@ -64,7 +65,7 @@ const server = fields({
     ),
     targetPort: port.optional().describe("Not used, as in Istio: the agent listens on `number`."),
   }).describe("Where clients come."),
-  hosts: filledList(serverHost).describe(
+  hosts: nonEmptyList(serverHost).describe(
     "Hosts that clients may ask for here: a name, `*.x` for all below x, `*-x` for all that end so, `*` for all. The longest that holds is meant. `NAMESPACE/HOST`: only VirtualServices of that namespace serve it; `.` is the Gateway's own.",
   ),
   bind: cidr
@@ -81,16 +82,18 @@ const server = fields({
 });
 
 function checkServers(servers: ServerSpec[], report: Report): void {
-  servers.forEach(({ port: { protocol: spoken }, tls: settings }, i) => {
-    const tell = (reason: string, ...path: string[]): void => report(reason, i, "tls", ...path);
-    if (settings?.httpsRedirect === true && !saysHttp(spoken))
-      tell("holds only for protocol HTTP", "httpsRedirect");
-    if (saysTls(spoken)) {
-      if (settings === undefined) tell(`is missing: protocol ${spoken} needs it`);
-    } else if (settings !== undefined && !saysHttp(spoken))
-      tell(`must not be there for ${spoken}: write protocol TLS`);
+  servers.forEach(({ port: { protocol: portProtocol }, tls: settings }, i) => {
+    const reportTls = (reason: string, ...path: string[]): void =>
+      report(reason, i, "tls", ...path);
+    if (settings?.httpsRedirect === true && !isHttpProtocol(portProtocol))
+      reportTls("holds only for protocol HTTP", "httpsRedirect");
+    if (isTlsProtocol(portProtocol)) {
+      if (settings === undefined) reportTls(`is missing: protocol ${portProtocol} needs it`);
+    } else if (settings !== undefined && !isHttpProtocol(portProtocol))
+      reportTls(`must not be there for ${portProtocol}: write protocol TLS`);
     else
-      for (const name of misplacedIn(settings)) tell("holds only for protocol HTTPS and TLS", name);
+      for (const name of misplacedIn(settings))
+        reportTls("holds only for protocol HTTPS and TLS", name);
   });
 }
 
@@ -108,7 +111,7 @@ export const gatewaySpec = fields({
     .describe(
       "Labels of the Workloads, in any namespace, whose hosts serve it. Only Workloads with `process: {agent: true}` count. Default: all of them.",
     ),
-  servers: filledList(server).check(across(checkServers)).describe("What clients find there."),
+  servers: nonEmptyList(server).check(across(checkServers)).describe("What clients find there."),
 });
 
 type ServerSpec = z.infer<typeof server>;

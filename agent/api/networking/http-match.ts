@@ -1,7 +1,7 @@
 // What a VirtualService's HTTP route matches requests by.
 import * as z from "zod";
 import { headerOrClaimName } from "../schema/http-fields.ts";
-import { ANYTHING } from "../schema/policy-values.ts";
+import { MATCH_ANY } from "../schema/policy-values.ts";
 import {
   across,
   fields,
@@ -14,7 +14,7 @@ import {
 
 const regexOrAnything = z.string().check(
   across((pattern, report) => {
-    const reason = pattern === ANYTHING ? undefined : regexReason(pattern);
+    const reason = pattern === MATCH_ANY ? undefined : regexReason(pattern);
     if (reason !== undefined) report(reason);
   }),
 );
@@ -35,10 +35,10 @@ export type StringMatchSpec = z.infer<typeof stringMatch>;
 
 const kindsOf = (match: StringMatchSpec): number =>
   [match.exact, match.prefix, match.regex].filter((v) => v !== undefined).length;
-export const one = stringMatch.check(
+export const singleStringMatch = stringMatch.check(
   across((match, report) => {
     if (kindsOf(match) !== 1) report("must have exactly one of exact, prefix, regex");
-    if (match.regex === ANYTHING) report(`must be a regex of RE2, such as \`.*\``, "regex");
+    if (match.regex === MATCH_ANY) report(`must be a regex of RE2, such as \`.*\``, "regex");
   }),
 );
 /** `{}` asks only that the field is there. */
@@ -58,16 +58,18 @@ export const gateways = list(
 
 export const httpMatch = fields({
   name: z.string().optional().describe("Shown in logs next to the route's name."),
-  uri: one
+  uri: singleStringMatch
     .optional()
     .describe("Path of the request, without its query. Case-sensitive unless ignoreUriCase."),
   ignoreUriCase: z
     .boolean()
     .optional()
     .describe("Compares `uri` exact and prefix without regard to case. Default false."),
-  scheme: one.optional().describe("`http` or `https`."),
-  method: one.optional().describe("Method, upper case as HTTP writes it."),
-  authority: one.optional().describe("Host header (or :authority) as the client sent it."),
+  scheme: singleStringMatch.optional().describe("`http` or `https`."),
+  method: singleStringMatch.optional().describe("Method, upper case as HTTP writes it."),
+  authority: singleStringMatch
+    .optional()
+    .describe("Host header (or :authority) as the client sent it."),
   headers: headerMatches
     .optional()
     .describe(

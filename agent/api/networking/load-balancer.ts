@@ -7,11 +7,11 @@ import {
   duration,
   durationOrZero,
   fields,
-  filledList,
   list,
   locality,
   localityPattern,
   nonEmpty,
+  nonEmptyList,
   percentValue,
 } from "../schema/schema-parts.ts";
 
@@ -47,7 +47,7 @@ const httpCookie = fields(
   { named: "HttpCookie" },
 );
 
-const places = atLeast(0)
+const hashTableSize = atLeast(0)
   .optional()
   .describe(
     "Least number of parts that keys are told apart by: at least 16384, and at most 1048576, which takes 4 MiB of each data thread for each caller.",
@@ -72,13 +72,13 @@ const consistentHash = fields(
       .describe(
         "By the caller's address: of an HTTP request, a TCP connection or a flow of UDP datagrams. At a gateway behind trusted proxies it is the one that they tell of each request. A program that calls from the loopback address, as all do that call a virtual IP, counts with its host's first address.",
       ),
-    ringHash: fields({ minimumRingSize: places })
+    ringHash: fields({ minimumRingSize: hashTableSize })
       .optional()
       .describe(
         "How keys are spread. Agents do it alike under every name: an endpoint that leaves or comes moves no key but those that it has.",
       ),
-    maglev: fields({ tableSize: places }).optional().describe("The same as `ringHash`."),
-    minimumRingSize: places.describe("The older name of `ringHash.minimumRingSize`."),
+    maglev: fields({ tableSize: hashTableSize }).optional().describe("The same as `ringHash`."),
+    minimumRingSize: hashTableSize.describe("The older name of `ringHash.minimumRingSize`."),
   },
   { named: "ConsistentHash" },
 ).check(
@@ -106,7 +106,7 @@ const warmup = fields({
     .describe("Above 1 its share grows fast at first, below 1 late. Default 1: evenly."),
 });
 
-const failover = filledList(
+const failover = nonEmptyList(
   fields({
     from: locality.describe("Region of callers."),
     to: locality.describe("Region that takes their traffic when their own cannot."),
@@ -123,7 +123,7 @@ const zoneAwareLbSetting = fields({
       "Endpoints that the caller's region must have. With fewer, zones do not count. Default 6.",
     ),
   failover,
-  failoverPriority: filledList(nonEmpty)
+  failoverPriority: nonEmptyList(nonEmpty)
     .optional()
     .describe(
       "Labels that near endpoints have in common with the caller, or `NAME=VALUE`, the most important first, in the place of the region.",
@@ -137,7 +137,7 @@ const zoneAwareLbSetting = fields({
 
 const localityLbSetting = fields({
   enabled: z.boolean().optional().describe("False: no endpoint is preferred. Default true."),
-  distribute: filledList(
+  distribute: nonEmptyList(
     fields({
       from: localityPattern.describe("Where callers are. The first that holds decides."),
       to: z
@@ -154,7 +154,7 @@ const localityLbSetting = fields({
     .optional()
     .describe("Shares for places, instead of preferring the nearest."),
   failover,
-  failoverPriority: filledList(nonEmpty)
+  failoverPriority: nonEmptyList(nonEmpty)
     .optional()
     .describe(
       "Labels that near endpoints have in common with the caller, or `NAME=VALUE`, the most important first. Default: region, zone, subzone.",

@@ -1,12 +1,15 @@
 // Warnings about traffic policies of DestinationRules that are valid and probably not meant.
-import { unreadFields } from "./client-tls.ts";
+import { ignoredTlsFields } from "./client-tls.ts";
 import type { TrafficPolicySpec } from "./destination-rule.ts";
 
 type FieldPath = readonly (string | number)[];
 type Warning = readonly [path: FieldPath, reason: string];
 
 /** Fields that Istio ignores, too; the writer may think that they hold. */
-export function unusedIn(path: FieldPath, policy: TrafficPolicySpec | undefined): Warning[] {
+export function trafficPolicyWarnings(
+  path: FieldPath,
+  policy: TrafficPolicySpec | undefined,
+): Warning[] {
   const { retryBudget, connectionPool, portLevelSettings = [] } = policy ?? {};
   return [
     ...warningIf(retryBudget !== undefined && connectionPool?.http?.maxRetries !== undefined, [
@@ -14,17 +17,17 @@ export function unusedIn(path: FieldPath, policy: TrafficPolicySpec | undefined)
       "is not used: retryBudget holds instead",
     ]),
     ...unusedErrors(path, policy),
-    ...unusedPlaces(path, policy),
+    ...unusedFailover(path, policy),
     ...unusedTls(path, policy),
     ...portLevelSettings.flatMap((one, i) => [
       ...unusedErrors([...path, "portLevelSettings", i], one),
-      ...unusedPlaces([...path, "portLevelSettings", i], one),
+      ...unusedFailover([...path, "portLevelSettings", i], one),
       ...unusedTls([...path, "portLevelSettings", i], one),
     ]),
   ];
 }
 
-function unusedPlaces(
+function unusedFailover(
   path: FieldPath,
   policy: Pick<TrafficPolicySpec, "outlierDetection" | "loadBalancer"> | undefined,
 ): Warning[] {
@@ -54,9 +57,9 @@ const unusedTls = (
 ): Warning[] =>
   policy?.tls === undefined
     ? []
-    : unreadFields(policy.tls).map((name) => [
+    : ignoredTlsFields(policy.tls).map((name) => [
         [...path, "tls", name],
         `is not used with ${policy.tls?.mode}`,
       ]);
 
-const warningIf = (holds: boolean, warning: Warning): Warning[] => (holds ? [warning] : []);
+const warningIf = (condition: boolean, warning: Warning): Warning[] => (condition ? [warning] : []);

@@ -7,9 +7,9 @@ import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
 type Warning = readonly [path: readonly (string | number)[], reason: string];
 
 export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warning[] => [
-  ...neverReached("http", http),
-  ...neverReached("tcp", tcp),
-  ...http.flatMap(unforwarded),
+  ...unreachableRoutes("http", http),
+  ...unreachableRoutes("tcp", tcp),
+  ...http.flatMap(unusedForwardingFields),
   ...http.flatMap(({ retries }, i) =>
     RETRY_NEVER.filter((word) => retries?.retryOn?.includes(word)).map(
       (word): Warning => [
@@ -19,7 +19,7 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
     ),
   ),
   ...http.flatMap(({ match = [] }, i) =>
-    match.flatMap((one, j) => unaskedSource(one, ["spec", "http", i, "match", j])),
+    match.flatMap((one, j) => ignoredSourceMatches(one, ["spec", "http", i, "match", j])),
   ),
   ...[http, tcp].flatMap((routes, kind) =>
     routes.flatMap(({ route = [] }, i): Warning[] =>
@@ -34,9 +34,9 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
     ),
   ),
   ...http.flatMap(({ headers, route = [] }, i) => [
-    ...clientWritten(headers, ["spec", "http", i, "headers"]),
+    ...clientCertHeaderEdits(headers, ["spec", "http", i, "headers"]),
     ...route.flatMap((one, j) =>
-      clientWritten(one.headers, ["spec", "http", i, "route", j, "headers"]),
+      clientCertHeaderEdits(one.headers, ["spec", "http", i, "route", j, "headers"]),
     ),
   ]),
   ...tcp.flatMap(({ match = [] }, i) =>
@@ -61,7 +61,7 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
   }),
 ];
 
-function clientWritten(
+function clientCertHeaderEdits(
   headers: HeaderOperationsSpec | undefined,
   path: readonly (string | number)[],
 ): Warning[] {
@@ -79,7 +79,7 @@ function clientWritten(
 }
 
 /** Of a route that answers by itself. */
-function unforwarded(route: HttpRouteSpec, i: number): Warning[] {
+function unusedForwardingFields(route: HttpRouteSpec, i: number): Warning[] {
   if ((route.route ?? route.delegate) !== undefined) return [];
   const { headers: { request, response } = {}, timeout, retries, mirror, mirrors } = route;
   const unused: readonly (readonly [value: unknown, ...path: string[]])[] = [
@@ -97,7 +97,7 @@ function unforwarded(route: HttpRouteSpec, i: number): Warning[] {
   );
 }
 
-function neverReached(
+function unreachableRoutes(
   name: string,
   routes: readonly { match?: unknown[] | undefined }[],
 ): Warning[] {
@@ -110,7 +110,7 @@ function neverReached(
 }
 
 /** Istio's rule; the writer may think that all of it must hold. */
-const unaskedSource = (
+const ignoredSourceMatches = (
   { gateways = [], ...match }: HttpMatchSpec,
   path: readonly (string | number)[],
 ): Warning[] =>

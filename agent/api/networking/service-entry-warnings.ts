@@ -1,5 +1,5 @@
 // Warnings about fields of a ServiceEntry that Istio accepts and does not use.
-import { saysUdp } from "../schema/port-protocol.ts";
+import { isUdpPort } from "../schema/port-protocol.ts";
 import type { ServiceEntrySpec } from "./service-entry.ts";
 
 type Warning = readonly [path: readonly (string | number)[], reason: string];
@@ -10,7 +10,7 @@ export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
   const isWild = hosts.some((host) => host.startsWith("*"));
   const found: Warning[] = ports.flatMap((port, i): Warning[] => {
     const at = ["spec", "ports", i];
-    if (saysUdp(port) && (isOriginal || isWild))
+    if (isUdpPort(port) && (isOriginal || isWild))
       return [[at, "is not used, as in Istio: datagrams go where their sender wants"]];
     if (!isOriginal || port.targetPort === undefined) return [];
     return [[[...at, "targetPort"], "is not used with resolution NONE: the dialled port holds"]];

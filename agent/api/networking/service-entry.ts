@@ -2,7 +2,7 @@
 // https://istio.io/latest/docs/reference/config/networking/service-entry/
 import * as z from "zod";
 import { isOneAddress, isUnixSocket } from "../schema/policy-values.ts";
-import { portProtocolName, saysHttp, saysTls, saysUdp } from "../schema/port-protocol.ts";
+import { isHttpPort, isTlsPort, isUdpPort, portProtocolName } from "../schema/port-protocol.ts";
 import {
   across,
   atLeast,
@@ -10,13 +10,13 @@ import {
   dnsLabel,
   exportedTo,
   fields,
-  filledList,
   isAddress,
   isDomain,
   labels,
   list,
   locality,
   nonEmpty,
+  nonEmptyList,
   port,
   portName,
   type Report,
@@ -102,7 +102,7 @@ export const serviceEntrySpec = fields({
     .check(
       across((ports, report) => {
         ports.forEach((p, i) => {
-          if (ports.findIndex((q) => q.number === p.number && saysUdp(q) === saysUdp(p)) !== i)
+          if (ports.findIndex((q) => q.number === p.number && isUdpPort(q) === isUdpPort(p)) !== i)
             report(`is declared twice: ${p.number}`, i, "number");
           if (ports.findIndex((q) => q.name === p.name) !== i)
             report(`is declared twice: \`${p.name}\``, i, "name");
@@ -135,7 +135,7 @@ export const serviceEntrySpec = fields({
     .describe(
       "Picks endpoints of this namespace by label. Not together with `endpoints`, and not used with resolution NONE.",
     ),
-  subjectAltNames: filledList(nonEmpty)
+  subjectAltNames: nonEmptyList(nonEmpty)
     .optional()
     .describe(
       "Names, addresses or URIs of which a server's certificate must have one, where a DestinationRule asks for TLS (SIMPLE, MUTUAL) and names none itself.",
@@ -149,7 +149,7 @@ export const serviceEntrySpec = fields({
   across((spec, report) => {
     if (spec.endpoints !== undefined && spec.workloadSelector !== undefined)
       report("must have only one of endpoints, workloadSelector");
-    checkNames(spec, report);
+    checkNoEndpoints(spec, report);
     spec.endpoints?.forEach((endpoint, i) => {
       if (
         spec.resolution === "STATIC" &&
@@ -167,11 +167,11 @@ export const serviceEntrySpec = fields({
       if (!mayHaveBlocks && !isOneAddress(address))
         report(`must be a single address with resolution ${spec.resolution}`, "addresses", i);
     });
-    checkLookups(spec, report);
+    checkDnsResolution(spec, report);
   }),
 );
 
-interface Named {
+interface ResolutionFields {
   readonly hosts: readonly string[];
   readonly ports: readonly z.infer<typeof servicePort>[];
   readonly resolution?: string | undefined;
@@ -180,15 +180,15 @@ interface Named {
 }
 
 /** Connections that go where the client wants have no endpoint. */
-function checkNames(spec: Named, report: Report): void {
+function checkNoEndpoints(spec: ResolutionFields, report: Report): void {
   if ((spec.resolution ?? "NONE") === "NONE" && (spec.endpoints ?? []).length > 0)
     report("must not be there with resolution NONE", "endpoints");
 }
 
 /** As Istio refuses them too. */
-function checkLookups(spec: Named, report: Report): void {
+function checkDnsResolution(spec: ResolutionFields, report: Report): void {
   const { resolution, hosts, endpoints, workloadSelector } = spec;
-  if (resolution === "DYNAMIC_DNS") checkNamed(spec, report);
+  if (resolution === "DYNAMIC_DNS") checkDynamicDns(spec, report);
   if (resolution !== "DNS" && resolution !== "DNS_ROUND_ROBIN") return;
   const isOne = resolution === "DNS_ROUND_ROBIN";
   if (isOne && (endpoints?.length ?? 0) > 1)
@@ -200,13 +200,13 @@ function checkLookups(spec: Named, report: Report): void {
 }
 
 /** Only a Host or a ClientHello names what is to be looked up. */
-function checkNamed({ hosts, ports }: Named, report: Report): void {
+function checkDynamicDns({ hosts, ports }: ResolutionFields, report: Report): void {
   hosts.forEach((host, i) => {
     if (!host.startsWith("*"))
       report("must be `*.x` with DYNAMIC_DNS; write resolution DNS for one name", "hosts", i);
   });
   ports.forEach((port, i) => {
-    if (!saysHttp(port) && !saysTls(port))
+    if (!isHttpPort(port) && !isTlsPort(port))
       report("must be HTTP, HTTP2, GRPC, TLS or HTTPS with DYNAMIC_DNS", "ports", i, "protocol");
   });
 }

@@ -148,7 +148,7 @@ const ingress = fields({
 );
 
 /** Istio refuses them too. */
-function tellTwins(
+function reportDuplicatePorts(
   listeners: readonly { readonly port?: { readonly number: number } | undefined }[],
   report: Report,
 ): void {
@@ -168,13 +168,13 @@ export const sidecarSpec = fields({
       "Workloads of its namespace that it holds for. Default: all for which no Sidecar with a selector does; in namespace `istio-system` those of all namespaces without one.",
     ),
   ingress: list(ingress)
-    .check(across((listeners, report) => tellTwins(listeners, report)))
+    .check(across((listeners, report) => reportDuplicatePorts(listeners, report)))
     .optional()
     .describe("Where apps listen behind ports. Default: where their Workload says."),
   egress: list(egress)
     .check(
       across((listeners, report) => {
-        tellTwins(listeners, report);
+        reportDuplicatePorts(listeners, report);
         listeners.slice(0, -1).forEach(({ port }, i) => {
           if (port === undefined) report("has no port, and so must be the last", i);
         });

@@ -47,7 +47,7 @@ const weight = atLeast(0)
   );
 
 type Weighted = { weight?: number | undefined }[];
-function shareSomething(routes: Weighted, report: Report): void {
+function checkWeights(routes: Weighted, report: Report): void {
   if (routes.length === 0) report("must name at least one destination");
   const total = routes.reduce((sum, r) => sum + (r.weight ?? 0), 0);
   if (routes.length > 1 && total === 0)
@@ -75,7 +75,7 @@ const httpRoute = fields(
       .optional()
       .describe("Any of these; within one, all that is given must hold. Default: every request."),
     route: list(httpRouteDestination)
-      .check(across(shareSomething))
+      .check(across(checkWeights))
       .optional()
       .describe("Where the requests go, by weight."),
     delegate: delegate
@@ -152,7 +152,7 @@ const tcpRoute = fields({
     .optional()
     .describe("Any of these; within one, all that is given must hold. Default: every connection."),
   route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
-    .check(across(shareSomething))
+    .check(across(checkWeights))
     .describe("Where the connections go, by weight."),
 });
 
@@ -196,7 +196,7 @@ const tlsRoute = fields({
     )
     .describe("Any of these; within one, all that is given must hold."),
   route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
-    .check(across(shareSomething))
+    .check(across(checkWeights))
     .describe("Where the connections go, by weight."),
 });
 
@@ -249,8 +249,8 @@ export const virtualServiceSpec = fields(
         if (delegate === undefined) return;
         report("must not be there: others delegate here, and no further", "http", i, "delegate");
       });
-    const { gateways: places = [], hosts = [] } = spec;
-    if (hosts.includes("*") && (places.length === 0 || places.includes("mesh")))
+    const { gateways: gatewayNames = [], hosts = [] } = spec;
+    if (hosts.includes("*") && (gatewayNames.length === 0 || gatewayNames.includes("mesh")))
       report("must not be `*` for callers within the mesh: name the hosts, or `gateways`", "hosts");
   }),
 );

@@ -26,7 +26,10 @@ export interface AuditFilter {
   readonly sinceMs?: number | undefined;
 }
 
-export const isWanted = (record: AuditRecord, { who, text, sinceMs }: AuditFilter): boolean =>
+export const matchesAuditFilter = (
+  record: AuditRecord,
+  { who, text, sinceMs }: AuditFilter,
+): boolean =>
   record.who === (who ?? record.who) &&
   record.what.includes(text ?? "") &&
   record.atMs >= (sinceMs ?? 0);

@@ -1,6 +1,6 @@
 // What sources (Consul, Mesos, Nomad, Kubernetes, files) report, as the server stores it. Each source owns its part. The store keeps
 // every part, so traffic does not change while a source is away. See docs/tasks/platforms.md.
-import type { TaskPlaces } from "../../base/task-mark.ts";
+import type { TaskLocations } from "../../base/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };
 
@@ -68,10 +68,10 @@ export interface DiscoveredTask {
   /** Docker's name of it. */
   readonly container?: string;
   /** Older agents and servers know only `cgroups` and `container`. */
-  readonly morePlaces?: TaskPlaces;
+  readonly moreSelectors?: TaskLocations;
 }
 
-export type TaskProcesses = Pick<DiscoveredTask, "cgroups" | "container" | "morePlaces">;
+export type TaskProcesses = Pick<DiscoveredTask, "cgroups" | "container" | "moreSelectors">;
 
 export const sourceOf = ({ source = REGISTRY_SOURCE }: DiscoveredService): string => source;
 

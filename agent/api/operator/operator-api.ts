@@ -2,7 +2,7 @@
 // Anything but 2xx carries an ApiError (agent/api/session/session.ts).
 import type { Problem } from "../../base/result.ts";
 import type { ResourceDocument } from "../schema/document.ts";
-import type { ClosedPart } from "../session/session.ts";
+import type { FailClosedResource } from "../session/session.ts";
 import type { AuditRecord } from "./audit.ts";
 import type { Role } from "./roles.ts";
 
@@ -45,7 +45,7 @@ export interface DeleteResponse {
 }
 
 /** DELETE /v1/hosts/:name; 404 `not_found` if there is no such host. */
-export interface ExpelResponse {
+export interface RemoveHostResponse {
   /** Id of the group token with which the host joined. Absent: it had none, or that token admits no more hosts. */
   readonly validGroupToken?: string;
   readonly epoch: number;
@@ -137,7 +137,7 @@ export interface HostView {
   /** Absent: the server never removes the host. */
   readonly removeAfterMs?: number;
   /** For how long this server has missed the host. Only for hosts with `removeAfterMs`. */
-  readonly awayMs?: number;
+  readonly disconnectedMs?: number;
 }
 
 /** POST /v1/hosts/:name/settings */
@@ -292,7 +292,7 @@ export interface HostStatus {
   readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
   readonly certificateExpiresAtMs: number | undefined;
   /** Resources that it refuses more by than they say, because its agent cannot enforce all of them; absent: none. */
-  readonly closed?: readonly ClosedPart[];
+  readonly failClosed?: readonly FailClosedResource[];
   /** Other machines that show this host's certificate, and are refused; the latest last. */
   readonly copies?: readonly SeenAt[];
   /** Where it was seen last: it keeps changing its address, so `address` is kept. */

@@ -38,18 +38,18 @@ export interface ProposedWorkload {
     | { readonly container: string };
   readonly services: readonly ProposedService[];
 }
-export interface LeftAlone {
+export interface Excluded {
   readonly host: string;
   readonly what: string;
   readonly why: string;
 }
 export interface Proposal {
   readonly workloads: readonly ProposedWorkload[];
-  readonly leftAlone: readonly LeftAlone[];
+  readonly leftAlone: readonly Excluded[];
 }
 
 /** Times in ISO 8601. */
-export interface Watch {
+export interface ObservationPeriod {
   readonly host: string;
   readonly from: string;
   readonly until: string;
@@ -57,7 +57,7 @@ export interface Watch {
 
 /** GET /v1/adoption/proposal */
 export interface ProposalView extends Proposal {
-  readonly observed: readonly Watch[];
+  readonly observed: readonly ObservationPeriod[];
   readonly yaml: string;
   /** One sentence for each proposed grant of an account that the mesh already uses. */
   readonly warnings: readonly string[];

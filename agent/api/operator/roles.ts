@@ -29,13 +29,13 @@ export const isAdmin = (roles: readonly Role[]): boolean => roles.includes("admi
 export const writerOf = (namespace: string): Role => `${WRITE}${namespace}`;
 
 /** The namespaces of the `write:` roles. */
-export const writtenBy = (roles: readonly Role[]): string[] =>
+export const writableNamespaces = (roles: readonly Role[]): string[] =>
   roles.filter((role) => role.startsWith(WRITE)).map((role) => role.slice(WRITE.length));
 
 export const tapperOf = (namespace: string): Role => `${TAP}${namespace}`;
 
 /** The namespaces of the `tap:` roles; `*`: all. */
-export const tappedBy = (roles: readonly Role[]): string[] =>
+export const tappableNamespaces = (roles: readonly Role[]): string[] =>
   roles.filter((role) => role.startsWith(TAP)).map((role) => role.slice(TAP.length));
 
 /** Whether these roles may see single calls of a namespace, by `meshctl tap`, `logs` or `explain ID`. A writer may not. */
@@ -43,7 +43,7 @@ export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
   isAdmin(roles) || roles.includes(tapperOf("*")) || roles.includes(tapperOf(namespace));
 
 /** Sorted, and without `read` beside a role that includes it. Empty stays empty: no access. */
-export function leastRoles(roles: readonly Role[]): Role[] {
+export function normalizeRoles(roles: readonly Role[]): Role[] {
   if (isAdmin(roles)) return ["admin"];
   const others = [...new Set(roles)].filter((role) => role !== "read").sort();
   return others.length > 0 || roles.length === 0 ? others : ["read"];

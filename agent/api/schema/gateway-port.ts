@@ -4,13 +4,13 @@ import { GOSSIP_PORT, MESH_PORT, METRICS_PORT } from "./constants.ts";
 import { across, port } from "./schema-parts.ts";
 
 /** agent/control/state/options.ts names the others. */
-const OWN = [15_001, 15_006, 15_007, MESH_PORT, METRICS_PORT, 15_053, GOSSIP_PORT];
+const AGENT_PORTS = [15_001, 15_006, 15_007, MESH_PORT, METRICS_PORT, 15_053, GOSSIP_PORT];
 const OUTBOUND = { first: 15_101, last: 15_199 };
 
-export const edgePort = port.check(
+export const gatewayPort = port.check(
   across((number, report) => {
     const isOutbound = number >= OUTBOUND.first && number <= OUTBOUND.last;
-    if (isOutbound || OWN.includes(number))
+    if (isOutbound || AGENT_PORTS.includes(number))
       report(`must not be ${number}, on which every agent listens itself: choose another`);
   }),
 );

@@ -1,7 +1,7 @@
 // Values of header fields, and Envoy's operators in them.
 import * as z from "zod";
 import { type Operator, operatorsIn } from "../../base/format/field-format.ts";
-import { unknownTimeWord } from "../../base/format/time-format.ts";
+import { unknownTimeSpecifier } from "../../base/format/time-format.ts";
 import { across } from "./schema-parts.ts";
 
 const VALUE = /^[\t\x20-\x7e\x80-\uffff]*$/;
@@ -62,7 +62,7 @@ const RESPONSE_OPERATORS = [
   "UPSTREAM_REMOTE_PORT",
 ];
 /** What Envoy knows besides, with what to write in its place. */
-const INSTEAD: ReadonlyMap<string, string> = new Map(
+const ALTERNATIVES: ReadonlyMap<string, string> = new Map(
   Object.entries({
     "%START_TIME%, which is in UTC": ["START_TIME_LOCAL", "EMIT_TIME", "EMIT_TIME_LOCAL"],
     "%REQ(:path)%": ["PATH", "REQ_WITHOUT_QUERY", "QUERY_PARAMS"],
@@ -100,7 +100,7 @@ function operatorReason({ name, argument }: Operator, isResponse: boolean): stri
   const written = `\`%${name}%\``;
   if (!isResponse && RESPONSE_OPERATORS.includes(name))
     return `has ${written}, which no request knows yet: write it in headers.response`;
-  const instead = INSTEAD.get(name);
+  const instead = ALTERNATIVES.get(name);
   if (instead !== undefined) return `has ${written}, which is not supported: write ${instead}`;
   if (![...REQUEST_OPERATORS, ...RESPONSE_OPERATORS].includes(name))
     return `has ${written}, which is not supported yet; known are ${REQUEST_OPERATORS.join(", ")} and, in responses, ${RESPONSE_OPERATORS.join(", ")}`;
@@ -112,12 +112,12 @@ function operatorReason({ name, argument }: Operator, isResponse: boolean): stri
     return HEADER_OR_OTHER.test(argument)
       ? undefined
       : `has ${written} without a header: write %${name}(NAME)%`;
-  const unknown = TIMES.includes(name) ? unknownTimeWord(argument) : argument;
+  const unknown = TIMES.includes(name) ? unknownTimeSpecifier(argument) : argument;
   return unknown ? `has ${written} with \`${unknown}\`, which is not supported there` : undefined;
 }
 
 /** For requests, or for responses. */
-export const formatIn = (isResponse: boolean) =>
+export const headerFormat = (isResponse: boolean) =>
   headerText.check(
     across((value, report) => {
       const operators = operatorsIn(value);

@@ -1,8 +1,8 @@
 // Header names, values and edits, and retry conditions: the small HTTP grammars inside routing rules.
 import * as z from "zod";
 import { bytesOf } from "../../base/bytes.ts";
-import { formatIn, type headerText } from "./header-text.ts";
-import { isHostName, RETRY_NEVER, routeClaimOf } from "./policy-values.ts";
+import { headerFormat, type headerText } from "./header-text.ts";
+import { isHostHeader, RETRY_NEVER, routeClaimOf } from "./policy-values.ts";
 import { across, fields, list } from "./schema-parts.ts";
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
@@ -36,15 +36,15 @@ const FRAMING = new Set([
 ]);
 export const editableHeader = headerName.refine((name) => !FRAMING.has(name.toLowerCase()), {
   error: (issue) =>
-    isHostName(String(issue.input))
+    isHostHeader(String(issue.input))
       ? "cannot be edited here"
       : "cannot be edited: it frames the message",
 });
 
 const requestHeader = z
   .string()
-  .refine((name) => isHostName(name) || TOKEN.test(name), { error: "must be a header name" })
-  .refine((name) => isHostName(name) || !FRAMING.has(name.toLowerCase()), {
+  .refine((name) => isHostHeader(name) || TOKEN.test(name), { error: "must be a header name" })
+  .refine((name) => isHostHeader(name) || !FRAMING.has(name.toLowerCase()), {
     error: "cannot be edited: it frames the message",
   });
 
@@ -85,19 +85,19 @@ const editsOf = (header: typeof editableHeader, named: string, value: typeof hea
         report(`set and add ${bytes} bytes of headers together; at most ${EDITS_BYTES_MAX}`);
       for (const [where, edits = {}] of Object.entries({ set, add }))
         for (const [name, value] of Object.entries(edits))
-          if (isHostName(name) && !AUTHORITY.test(value))
+          if (isHostHeader(name) && !AUTHORITY.test(value))
             report("must be a host, perhaps with a port", where, name);
     }),
   );
 
 export const headerOperations = fields(
   {
-    request: editsOf(requestHeader, "RequestEdits", formatIn(false))
+    request: editsOf(requestHeader, "RequestEdits", headerFormat(false))
       .optional()
       .describe(
         "Edits on the way to the upstream. `host` or `:authority` is as `rewrite.authority`.",
       ),
-    response: editsOf(editableHeader, "ResponseEdits", formatIn(true))
+    response: editsOf(editableHeader, "ResponseEdits", headerFormat(true))
       .optional()
       .describe("Edits on the way back to the client."),
   },

@@ -24,7 +24,7 @@ export const unknownField = (name: string, known: readonly string[]): string => 
 
 const METADATA = ["name", "namespace", "labels", "annotations"];
 /** Kubernetes' own records, which `kubectl get -o yaml` prints. They say nothing about traffic. `meshctl get -o yaml` prints the first one too. */
-const RECORDS = [
+const BOOKKEEPING_FIELDS = [
   "creationTimestamp",
   "uid",
   "resourceVersion",
@@ -97,7 +97,7 @@ function checkDryRun(kind: Kind, text: string, findings: Finding[]): void {
 function checkFields(metadata: Mapping, refuse: Refuse, findings: Finding[]): void {
   for (const name of Object.keys(metadata)) {
     const unused = WITHOUT_EFFECT.get(name);
-    if (METADATA.includes(name) || RECORDS.includes(name)) continue;
+    if (METADATA.includes(name) || BOOKKEEPING_FIELDS.includes(name)) continue;
     if (unused === undefined) refuse([name], unknownField(name, METADATA));
     else findings.push({ path: ["metadata", name], reason: unused, severity: "warning" });
   }

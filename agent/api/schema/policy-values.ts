@@ -44,10 +44,10 @@ export function routeClaimOf(name: string): readonly string[] | undefined {
 }
 
 /** What agents announce for a condition's key: any header is one word, and so is any claim. */
-export const conditionWord = (key: string): string =>
-  HEADER_KEY.test(key) ? HEADER_WORD : CLAIM_KEY.test(key) ? CLAIM_WORD : key;
-export const HEADER_WORD = "request.headers[NAME]";
-export const CLAIM_WORD = "request.auth.claims[NAME]";
+export const conditionCapability = (key: string): string =>
+  HEADER_KEY.test(key) ? HEADER_CAPABILITY : CLAIM_KEY.test(key) ? CLAIM_CAPABILITY : key;
+export const HEADER_CAPABILITY = "request.headers[NAME]";
+export const CLAIM_CAPABILITY = "request.auth.claims[NAME]";
 
 /** As a block of one it may be written, too. */
 export const isOneAddress = (text: string): boolean =>
@@ -58,10 +58,10 @@ export const isUnixSocket = (address: string): boolean =>
   /^unix:\/\/(?:\/[^\0]*[^/\0]|@[^\0]+)$/.test(address) && address.length <= 7 + 107;
 
 /** Where a regex may stand: no regex, but Istio reads it as `{}`. The field needs only be there. */
-export const ANYTHING = "*";
+export const MATCH_ANY = "*";
 
 /** `host`, or what HTTP/2 calls it. To set it is to rewrite the authority. */
-export const isHostName = (name: string): boolean => /^(?:host|:authority)$/i.test(name);
+export const isHostHeader = (name: string): boolean => /^(?:host|:authority)$/i.test(name);
 
 /** Words of retryOn that are never the case: no field of Istio names such headers, and there is no HTTP/3. */
 export const RETRY_NEVER = ["retriable-headers", "http3-post-connect-failure"];

@@ -7,17 +7,22 @@ const ROUTED = new Set(["HTTP", "HTTP2", "GRPC", "GRPC-WEB"]);
 const OPAQUE = new Set(["TCP", "TLS", "HTTPS", "MONGO", "MYSQL", "REDIS"]);
 
 /** Declared, or by its name, as agent/policy/compile/inputs/port-protocol.ts reads both: TLS that is not terminated here. */
-export const saysTls = (port: { readonly name: string; readonly protocol?: string | undefined }) =>
-  /^(?:tls|https)(?:-|$)/i.test(port.protocol || port.name);
+export const isTlsPort = (port: {
+  readonly name: string;
+  readonly protocol?: string | undefined;
+}) => /^(?:tls|https)(?:-|$)/i.test(port.protocol || port.name);
 
-type SaysProtocol = { readonly name?: string | undefined; readonly protocol?: string | undefined };
+type PortDeclaration = {
+  readonly name?: string | undefined;
+  readonly protocol?: string | undefined;
+};
 
 /** The same of requests. */
-export const saysHttp = ({ name, protocol }: SaysProtocol): boolean =>
+export const isHttpPort = ({ name, protocol }: PortDeclaration): boolean =>
   /^(?:http|http2|grpc)(?:-|$)/i.test((protocol || name) ?? "");
 
 /** The same of datagrams. TCP and UDP ports of one number are two, as DNS has them. */
-export const saysUdp = ({ name, protocol }: SaysProtocol): boolean =>
+export const isUdpPort = ({ name, protocol }: PortDeclaration): boolean =>
   /^udp(?:-|$)/i.test((protocol || name) ?? "");
 
 /** Words for the same thing: what is carried, and what is routed in HTTP/2. */
@@ -30,7 +35,7 @@ const SAME: readonly (readonly string[])[] = [
 /** Whether callers of a port meet the same by both declarations. */
 export function isSameProtocol(one: string, other: string): boolean {
   const [a, b] = [one.toUpperCase(), other.toUpperCase()];
-  return a === b || SAME.some((words) => words.includes(a) && words.includes(b));
+  return a === b || SAME.some((names) => names.includes(a) && names.includes(b));
 }
 
 /** Istio compares protocols without regard to case. */

@@ -1,7 +1,7 @@
 // How an agent asks an app whether it is ready: Istio's ReadinessProbe, of which Workloads have the same.
 // https://istio.io/latest/docs/reference/config/networking/workload-group/#ReadinessProbe
 import * as z from "zod";
-import { across, atLeast, fields, filledList, list, nonEmpty, port } from "./schema-parts.ts";
+import { across, atLeast, fields, list, nonEmpty, nonEmptyList, port } from "./schema-parts.ts";
 
 const host = nonEmpty
   .optional()
@@ -44,7 +44,7 @@ export const readinessProbe = fields(
       .optional()
       .describe("Ready: `grpc.health.v1.Health/Check` answers SERVING."),
     exec: fields({
-      command: filledList(nonEmpty).describe("Program and arguments; no shell reads them."),
+      command: nonEmptyList(nonEmpty).describe("Program and arguments; no shell reads them."),
     })
       .optional()
       .describe(

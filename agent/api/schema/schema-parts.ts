@@ -11,7 +11,7 @@ export const LIST_LENGTH_MAX = 4096;
 
 export type Strict<S extends z.ZodRawShape> = z.ZodObject<S, z.core.$strict>;
 
-export interface AboutFields {
+export interface FieldsOptions {
   /** Name of the shape in docs/reference/resources.md, where it is used in several places. */
   readonly named?: string;
   /** Fields Istio has and we do not, each with what to do instead (may be empty). */
@@ -21,7 +21,7 @@ export interface AboutFields {
 /** An object of known fields. Others are refused: with "not supported yet" if Istio has them, else with a did-you-mean. */
 export function fields<S extends z.ZodRawShape>(
   shape: S,
-  { notYet = {}, named }: AboutFields = {},
+  { notYet = {}, named }: FieldsOptions = {},
 ): Strict<S> {
   const known = Object.keys(shape);
   const refusal = z.unknown().refine(() => false, {
@@ -199,7 +199,7 @@ export const labels = z.record(z.string(), z.string()).check(
 
 export const list = <T extends z.ZodType>(item: T) => z.array(item).max(LIST_LENGTH_MAX);
 /** A list that, if it is there, holds something: an empty one would mean the opposite of what its writer thinks. */
-export const filledList = <T extends z.ZodType>(item: T) =>
+export const nonEmptyList = <T extends z.ZodType>(item: T) =>
   z
     .array(item)
     .max(LIST_LENGTH_MAX)
@@ -216,10 +216,10 @@ export const exportedTo = list(
   ),
 );
 
-const PLACE = /^[^/*\s]+$/;
+const LOCALITY_PART = /^[^/*\s]+$/;
 /** `REGION`, `REGION/ZONE` or `REGION/ZONE/SUBZONE`. */
 export const locality = text((v) =>
-  v.split("/").length <= 3 && v.split("/").every((part) => PLACE.test(part))
+  v.split("/").length <= 3 && v.split("/").every((part) => LOCALITY_PART.test(part))
     ? undefined
     : "must be a place such as `us-west/zone1`",
 );
@@ -230,7 +230,7 @@ export const localityPattern = text((v) =>
     v
       .replace(/\/\*$/, "")
       .split("/")
-      .every((part) => PLACE.test(part)))
+      .every((part) => LOCALITY_PART.test(part)))
     ? undefined
     : "must be a place such as `us-west/zone1` or `us-west/*`",
 );

@@ -2,7 +2,7 @@
 // https://istio.io/latest/docs/reference/config/type/workload-selector/#PolicyTargetReference
 import * as z from "zod";
 import { GATEWAY_API_GROUP } from "./route-refs.ts";
-import { across, fields, filledList, nonEmpty, type Report } from "./schema-parts.ts";
+import { across, fields, nonEmpty, nonEmptyList, type Report } from "./schema-parts.ts";
 
 const GROUPS = {
   Service: ["", "core"],
@@ -38,17 +38,20 @@ const targetRef = fields(
   }),
 );
 
-export const targetRefs = filledList(targetRef)
+export const targetRefs = nonEmptyList(targetRef)
   .optional()
   .describe(
     "What it holds for, instead of a selector: calls to these Services, and clients of these Gateways. Callers without an agent do not say which Service they call, so it holds for all that they send to the same port of the app. Default: all.",
   );
 
-interface Chosen {
+interface PolicyTargeting {
   readonly selector?: unknown;
   readonly targetRefs?: unknown;
 }
-export function oneWayToChoose({ selector, targetRefs: targets }: Chosen, report: Report): void {
+export function checkSelectorOrTargets(
+  { selector, targetRefs: targets }: PolicyTargeting,
+  report: Report,
+): void {
   if (selector !== undefined && targets !== undefined)
     report("cannot stand beside selector: the targets say which workloads are meant", "targetRefs");
 }

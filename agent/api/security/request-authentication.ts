@@ -6,12 +6,12 @@ import {
   across,
   duration,
   fields,
-  filledList,
   list,
   nonEmpty,
+  nonEmptyList,
   type Report,
 } from "../schema/schema-parts.ts";
-import { oneWayToChoose, targetRefs } from "../schema/target-refs.ts";
+import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
 import { keySetProblem, keysUrlProblem } from "./jwks.ts";
 import { selector } from "./security.ts";
 
@@ -47,7 +47,7 @@ const jwtRule = fields(
     issuer: nonEmpty
       .optional()
       .describe("Must be the token's `iss`. Default: any issuer whose keys are named below."),
-    audiences: filledList(nonEmpty)
+    audiences: nonEmptyList(nonEmpty)
       .optional()
       .describe(
         "One of these must be in the token's `aud`, else the answer is 403. `https://` before and `/` after a name do not count. Default: any.",
@@ -69,15 +69,15 @@ const jwtRule = fields(
       .check(across(problemOf(keysUrlProblem)))
       .optional()
       .describe("The same as jwksUri."),
-    fromHeaders: filledList(tokenHeader)
+    fromHeaders: nonEmptyList(tokenHeader)
       .optional()
       .describe(
         "Headers that may hold a token. Default, when no place is named at all: `Authorization: Bearer TOKEN` and the query parameter `access_token`.",
       ),
-    fromParams: filledList(parameterName)
+    fromParams: nonEmptyList(parameterName)
       .optional()
       .describe("Query parameters that may hold a token."),
-    fromCookies: filledList(parameterName).optional().describe("Cookies that may hold a token."),
+    fromCookies: nonEmptyList(parameterName).optional().describe("Cookies that may hold a token."),
     outputPayloadToHeader: claimHeader
       .optional()
       .describe(
@@ -89,7 +89,7 @@ const jwtRule = fields(
       .describe(
         "True: the app gets the token too. Default false: it is removed from headers and from the query. Cookies always stay.",
       ),
-    outputClaimToHeaders: filledList(claimToHeader)
+    outputClaimToHeaders: nonEmptyList(claimToHeader)
       .optional()
       .describe(
         "Claims that the app gets as headers: text, numbers and booleans as they are, lists and objects as base64 of their JSON.",
@@ -103,7 +103,7 @@ const jwtRule = fields(
       ),
   },
   { notYet: {} },
-).check(across(rulesOfKeys));
+).check(across(checkKeySource));
 
 function problemOf(find: (text: string) => string | undefined) {
   return (text: string, report: Report): void => {
@@ -120,7 +120,7 @@ interface KeyFields {
   readonly outputClaimToHeaders?: readonly { readonly header: string }[] | undefined;
 }
 
-function rulesOfKeys(rule: KeyFields, report: Report): void {
+function checkKeySource(rule: KeyFields, report: Report): void {
   const { issuer, jwks, jwksUri, jwks_uri, outputClaimToHeaders = [] } = rule;
   const given = [jwks, jwksUri, jwks_uri].filter((one) => one !== undefined).length;
   if (given > 1) report("must have only one of jwks and jwksUri");
@@ -146,6 +146,6 @@ export const requestAuthenticationSpec = fields(
       ),
   },
   { notYet: { targetRef: "write targetRefs" } },
-).check(across(oneWayToChoose));
+).check(across(checkSelectorOrTargets));
 export type RequestAuthenticationSpec = z.infer<typeof requestAuthenticationSpec>;
 export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];

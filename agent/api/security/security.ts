@@ -3,9 +3,9 @@
 import * as z from "zod";
 import {
   AUTHORITY_KEY,
-  CLAIM_WORD,
-  conditionWord,
-  HEADER_WORD,
+  CLAIM_CAPABILITY,
+  conditionCapability,
+  HEADER_CAPABILITY,
   hasBraces,
   isAccountText,
   isPathTemplate,
@@ -15,12 +15,12 @@ import {
   across,
   cidr,
   fields,
-  filledList,
   labels,
   nonEmpty,
+  nonEmptyList,
   type Report,
 } from "../schema/schema-parts.ts";
-import { oneWayToChoose, targetRefs } from "../schema/target-refs.ts";
+import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
 
 export const selector = fields({
   matchLabels: labels.optional().describe("All of these labels must be the workload's."),
@@ -58,16 +58,16 @@ export const peerAuthenticationSpec = fields({
 );
 export type PeerAuthenticationSpec = z.infer<typeof peerAuthenticationSpec>;
 
-const patterns = filledList(nonEmpty);
-const portTexts = filledList(
+const patterns = nonEmptyList(nonEmpty);
+const portTexts = nonEmptyList(
   z.string().refine(isPortText, { error: 'must be a port from 1 to 65535 as text, such as "80"' }),
 );
-const accounts = filledList(
+const accounts = nonEmptyList(
   z.string().refine(isAccountText, {
     error: "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`",
   }),
 );
-const paths = filledList(
+const paths = nonEmptyList(
   nonEmpty.refine((v) => !hasBraces(v) || isPathTemplate(v), {
     error:
       "is no path template: write `{*}` for one whole segment, and `{**}` for any number of them, after which neither may follow",
@@ -104,14 +104,14 @@ const source = fields({
   notServiceAccounts: accounts.optional().describe("None of these service accounts."),
   trustDomains: patterns.optional().describe("Trust domains of the caller's identity."),
   notTrustDomains: patterns.optional().describe("None of these trust domains."),
-  ipBlocks: filledList(cidr).optional().describe("Addresses the connection comes from."),
-  notIpBlocks: filledList(cidr).optional().describe("None of these addresses."),
-  remoteIpBlocks: filledList(cidr)
+  ipBlocks: nonEmptyList(cidr).optional().describe("Addresses the connection comes from."),
+  notIpBlocks: nonEmptyList(cidr).optional().describe("None of these addresses."),
+  remoteIpBlocks: nonEmptyList(cidr)
     .optional()
     .describe(
       "Addresses that requests began at, behind the proxies that the Workload trusts (`numTrustedProxies`). It trusts none by default; then this is the same as `ipBlocks`.",
     ),
-  notRemoteIpBlocks: filledList(cidr).optional().describe("None of these addresses."),
+  notRemoteIpBlocks: nonEmptyList(cidr).optional().describe("None of these addresses."),
 }).check(across(notEmptyObject));
 
 export const operation = fields({
@@ -172,11 +172,15 @@ const condition = fields({
 const isBlock = (v: string): boolean => cidr.safeParse(v).success;
 
 function knownKey(key: string, report: Report): void {
-  if (KEYS.includes(key) || [HEADER_WORD, CLAIM_WORD].includes(conditionWord(key))) return;
+  if (
+    KEYS.includes(key) ||
+    [HEADER_CAPABILITY, CLAIM_CAPABILITY].includes(conditionCapability(key))
+  )
+    return;
   if (KEYS_NOT_YET.test(key)) report(`\`${key}\` is not supported yet`);
   else if (key.startsWith("request.headers[:"))
     report("is no header: write methods or paths into an operation");
-  else report(`must be request.headers[NAME], ${CLAIM_WORD}, ${KEYS.join(", ")}`);
+  else report(`must be request.headers[NAME], ${CLAIM_CAPABILITY}, ${KEYS.join(", ")}`);
 }
 
 type Condition = { values?: string[] | undefined; notValues?: string[] | undefined };
@@ -193,13 +197,13 @@ function checkAll(
 }
 
 const rule = fields({
-  from: filledList(fields({ source: source.describe("All that is given must hold.") }))
+  from: nonEmptyList(fields({ source: source.describe("All that is given must hold.") }))
     .optional()
     .describe("Who calls: any of these. Default: everybody."),
-  to: filledList(fields({ operation: operation.describe("All that is given must hold.") }))
+  to: nonEmptyList(fields({ operation: operation.describe("All that is given must hold.") }))
     .optional()
     .describe("What is called: any of these. Default: everything."),
-  when: filledList(condition)
+  when: nonEmptyList(condition)
     .optional()
     .describe("Further conditions: all of these. Default: none."),
 });
@@ -232,7 +236,7 @@ export const authorizationPolicySpec = fields(
   { notYet: { targetRef: "write targetRefs" } },
 ).check(
   across((spec, report) => {
-    oneWayToChoose(spec, report);
+    checkSelectorOrTargets(spec, report);
     const { action, provider } = spec;
     if (action === "CUSTOM" && provider === undefined)
       report("is missing: a CUSTOM policy names the authority that it asks", "provider");

@@ -1,6 +1,6 @@
 // What the agent's admin socket answers: JSON over HTTP on a unix socket that only its group may open. Read by `meshctl status`,
 // `meshctl config` and scripts.
-import type { ClosedPart } from "./session.ts";
+import type { FailClosedResource } from "./session.ts";
 import type { HostBuilds } from "./upgrades.ts";
 
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
@@ -58,9 +58,9 @@ export interface AgentStatus {
   /** Why the last version was refused. */
   readonly problems: readonly string[];
   /** Resources that refuse more than they say, because this agent does not know all of them; absent: an older agent, or none. */
-  readonly closed?: readonly ClosedPart[] | undefined;
+  readonly failClosed?: readonly FailClosedResource[] | undefined;
   /** What else is wrong with this host as a member; absent: an older agent. */
-  readonly troubles?: readonly Trouble[];
+  readonly warnings?: readonly AgentWarning[];
 }
 export interface OldProcessStatus {
   readonly pid: number;
@@ -71,7 +71,7 @@ export interface OldProcessStatus {
   readonly connections: number;
   readonly residentBytes: number;
 }
-export interface Trouble {
+export interface AgentWarning {
   readonly found: string;
   /** What the operator does. */
   readonly next: string;
@@ -85,7 +85,7 @@ export interface AgentCertificate {
 }
 
 /** A host name of endpoints, as this host knows it. */
-export interface LookedUpName {
+export interface DnsNameStatus {
   readonly name: string;
   /** Somebody on this host used it of late, or it is not looked up. */
   readonly isUsed: boolean;

@@ -112,7 +112,7 @@ export interface StepReport {
   /** With `ready` of the step's host: where the app listens. */
   readonly places?: readonly Pick<StepPort, "port" | "address">[] | undefined;
 }
-export interface StepReportAnswer {
+export interface StepReportResponse {
   readonly phase: StepPhase;
   /** After `ready` and `passed`: the server waits for no other host. */
   readonly mayProceed: boolean;

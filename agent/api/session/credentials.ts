@@ -8,10 +8,10 @@ export const CREDENTIALS_MAX = 1_000;
 /** Of each of its parts. */
 export const CREDENTIAL_PART_CHARS_MAX = 131_072;
 /** Operators are warned this long before a certificate ends. */
-export const ENDS_SOON_MS = 14 * 86_400_000;
+export const EXPIRES_SOON_MS = 14 * 86_400_000;
 
 /** What a host keeps under the name. PEM. */
-export interface GivenCredential {
+export interface HostCredential {
   readonly name: string;
   /** Private key, then the chain, in one text: so they are replaced together. */
   readonly pair?: string | undefined;
@@ -20,7 +20,7 @@ export interface GivenCredential {
 }
 
 /** An authority asks for http://HOST/.well-known/acme-challenge/TOKEN before it gives a certificate (RFC 8555 8.3). */
-export interface GivenChallenge {
+export interface AcmeChallenge {
   readonly token: string;
   readonly answer: string;
 }

@@ -5,7 +5,7 @@ import type { Explanation } from "./explain.ts";
 /** What an agent says in its hello when it can be asked about decisions. */
 export const SPEAKS_DECISIONS = "decisions/1";
 /** An answer as JSON; a longer one comes with fewer rules. */
-export const DECISION_ANSWER_CHARS_MAX = 262_144;
+export const DECISION_RESPONSE_CHARS_MAX = 262_144;
 
 /** `authentication`: the end user's token; `by` says what is wrong with it. `connection`: no policy, but what the agent serves and how
  *  much of it; `by` is then the word in
@@ -61,7 +61,7 @@ export interface DecisionRecord {
 }
 
 /** GET /decisions/ID on an agent's admin socket, GET /v1/decisions/ID on the server. */
-export interface DecisionAnswer {
+export interface DecisionResponse {
   /** The host whose agent refused. */
   readonly host: string;
   readonly record: DecisionRecord;

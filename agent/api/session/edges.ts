@@ -15,12 +15,12 @@ export const EDGE_REPORT_INTERVAL_MS = 5_000;
 /** Edges of one report, the busiest first; what is left out is counted. */
 export const EDGES_PER_REPORT_MAX = 1_000;
 /** Kinds of failed answers of one edge in one report, the most frequent first. */
-export const ANSWERS_PER_EDGE_MAX = 8;
+export const FAILURES_PER_EDGE_MAX = 8;
 /** A name or an identity that is not known, as Istio's metrics write it. */
 export const UNKNOWN = "unknown";
 
 /** These statuses are neither a success nor a failure. */
-export const REFUSALS: readonly number[] = [401, 403, 429];
+export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
 
 /** gRPC says 200 whatever happens: its own status as HTTP has it, of answers that blame the server or refuse the caller. */
 export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
@@ -69,7 +69,7 @@ export interface EdgeSample {
   /** Of those: answered 5xx, or never answered though the client waited. */
   readonly failed: number;
   /** Answers of 400 and more, and none (status 0), with Envoy's response flags. */
-  readonly answers: readonly FailedAnswer[];
+  readonly answers: readonly FailedResponse[];
   /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
   readonly latencies: readonly (readonly [bucket: number, count: number])[];
   /** Opaque connections. */
@@ -81,7 +81,7 @@ export interface EdgeSample {
   readonly receivedBytes: number;
 }
 
-export interface FailedAnswer {
+export interface FailedResponse {
   readonly status: number;
   readonly flags: string;
   readonly count: number;

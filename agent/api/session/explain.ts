@@ -2,19 +2,19 @@
 // Types and bounds only, so that nobody loads more for them.
 
 /** Patterns of a list that are shown; what is left out is counted. */
-export const SHOWN_PATTERNS_MAX = 4;
+export const LISTED_PATTERNS_MAX = 4;
 /** Of the sources (or operations) of one rule that fails in all of them, so many are shown. */
-export const SHOWN_ALTERNATIVES_MAX = 4;
+export const LISTED_ALTERNATIVES_MAX = 4;
 /** Rules that are shown in all, the matching ones first. */
-export const SHOWN_RULES_MAX = 256;
-export const SHOWN_POLICIES_MAX = 64;
+export const LISTED_RULES_MAX = 256;
+export const LISTED_POLICIES_MAX = 64;
 /** Of a pattern, and of a value that was asked. */
-export const SHOWN_CHARS_MAX = 256;
+export const DISPLAY_CHARS_MAX = 256;
 /** Edits of one explanation; what would take more is not offered. */
 export const CHANGES_MAX = 64;
 
 /** Asked of what would happen, by names a person has at hand. */
-export interface ExplainQuestion {
+export interface ExplainQuery {
   /** Workload, `NAMESPACE/NAME`, service, SPIFFE ID, host, or `plaintext`: a caller that proves nothing. */
   readonly from: string;
   /** Service, workload, `NAMESPACE/NAME` or SPIFFE ID. */
@@ -36,7 +36,7 @@ export interface ExplainQuestion {
   readonly isTcp?: boolean | undefined;
 }
 
-export interface ExplainAnswer {
+export interface ExplainResponse {
   readonly epoch: number;
   readonly version: number;
   /** One a workload: a service may be backed by several, each with policies of its own. */
@@ -50,7 +50,7 @@ export interface ExplainResult {
 }
 
 /** Why a question has no answer, for who asked it. */
-export interface ExplainRefusal {
+export interface ExplainError {
   readonly code:
     | "unknown_name"
     | "ambiguous_name"
@@ -65,7 +65,7 @@ export interface Explanation {
   readonly verdict: "allowed" | "denied";
   /** What decided, in one sentence. */
   readonly reason: string;
-  readonly asked: AskedView;
+  readonly asked: CallView;
   /** Everything that was asked, in the order in which it is. */
   readonly steps: readonly ExplainStep[];
   /** What would admit it: all of these together. Empty when it is allowed, and when no edit of ours would do. */
@@ -73,7 +73,7 @@ export interface Explanation {
   readonly notes: readonly string[];
 }
 
-export interface AskedView {
+export interface CallView {
   readonly from: {
     /** SPIFFE ID; absent: in plaintext, nothing is proven. */
     readonly identity?: string | undefined;

@@ -61,14 +61,14 @@ export const isPoolTag = (value: unknown): value is string =>
   typeof value === "string" && /^[\w-]{1,24}$/.test(value);
 
 /** A word for the hello's `speaks`. It carries the tags, because older servers reject a hello with an unknown field. */
-export const speaksMembers = (held: PoolTags | undefined): string =>
-  held === undefined ? SPEAKS_MEMBERS : `${SPEAKS_MEMBERS}=${held.list}.${held.access}`;
+export const speaksMembers = (tags: PoolTags | undefined): string =>
+  tags === undefined ? SPEAKS_MEMBERS : `${SPEAKS_MEMBERS}=${tags.list}.${tags.access}`;
 
 /** The inverse of speaksMembers(). Undefined: the agent needs whole lists. An empty tag matches no list. */
 export function poolTagsIn(speaks: readonly string[]): PoolTags | undefined {
-  const word = speaks.find((one) => one.split("=")[0] === SPEAKS_MEMBERS);
-  if (word === undefined) return undefined;
-  const [list = "", access = ""] = word.slice(SPEAKS_MEMBERS.length + 1).split(".");
+  const feature = speaks.find((one) => one.split("=")[0] === SPEAKS_MEMBERS);
+  if (feature === undefined) return undefined;
+  const [list = "", access = ""] = feature.slice(SPEAKS_MEMBERS.length + 1).split(".");
   return { list, access };
 }
 
@@ -98,7 +98,7 @@ export const wrongClockOf = ({ isDown, clockAheadMs = 0 }: MemberReport): number
   isDown && Math.abs(clockAheadMs) >= CLOCK_RIGHT_MS ? clockAheadMs : undefined;
 
 /** GET /v1/members on the server, GET /members on an agent's admin socket. */
-export interface MembersAnswer {
+export interface MembersResponse {
   /** Whose view this is. */
   readonly observer: string;
   readonly members: readonly MemberReport[];

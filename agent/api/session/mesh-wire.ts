@@ -18,33 +18,33 @@ export type MeshAlpn =
 /** Many streams of HTTP/1.1 (docs/decisions/0013-mesh-streams.md). */
 export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/1+streams";
 /** The same, and a tunnel in them can be resumed: what agents dial. */
-export const MESH_ALPN_STREAMS_LINKED: MeshAlpn = "ironmesh/2+streams";
+export const MESH_ALPN_STREAMS_RESUMABLE: MeshAlpn = "ironmesh/2+streams";
 export const MESH_ALPN_HTTP: MeshAlpn = "ironmesh/1+http/1.1";
 /** Any bytes, as they are: its end may be forged by whoever sees the packets. Spoken only with agents that know no other. */
 export const MESH_ALPN_OPAQUE: MeshAlpn = "ironmesh/1+opaque";
 /** The same in frames, with an end of their own (docs/decisions/0024-ends-of-tls.md). */
 export const MESH_ALPN_OPAQUE_FRAMED: MeshAlpn = "ironmesh/2+opaque";
 /** The same with control frames, so that it can be resumed (docs/decisions/0073-resumed-connections.md): what agents dial. */
-export const MESH_ALPN_LINK: MeshAlpn = "ironmesh/3+opaque";
+export const MESH_ALPN_OPAQUE_RESUMABLE: MeshAlpn = "ironmesh/3+opaque";
 /** A new connection for such a stream. */
 export const MESH_ALPN_RESUME: MeshAlpn = "ironmesh/3+resume";
 /** Keys and liveness of datagrams that go beside it, on UDP at the same port number (docs/decisions/0025-udp.md). */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
 /** Whether the app listens (docs/decisions/0050-connect-fails-as-before.md). */
-export const MESH_ALPN_STANDING: MeshAlpn = "ironmesh/1+standing";
+export const MESH_ALPN_CONNECT_CHECK: MeshAlpn = "ironmesh/1+standing";
 /** HBONE of peers that are no agents, and towards them (docs/decisions/0030-hbone.md). */
 export const MESH_ALPN_HBONE: MeshAlpn = "h2";
 /** What is accepted, the one to take of several first. */
 export const MESH_ALPNS: readonly MeshAlpn[] = [
-  MESH_ALPN_STREAMS_LINKED,
+  MESH_ALPN_STREAMS_RESUMABLE,
   MESH_ALPN_STREAMS,
   MESH_ALPN_HTTP,
-  MESH_ALPN_LINK,
+  MESH_ALPN_OPAQUE_RESUMABLE,
   MESH_ALPN_RESUME,
   MESH_ALPN_OPAQUE_FRAMED,
   MESH_ALPN_OPAQUE,
   MESH_ALPN_DATAGRAMS,
-  MESH_ALPN_STANDING,
+  MESH_ALPN_CONNECT_CHECK,
   MESH_ALPN_HBONE,
 ];
 

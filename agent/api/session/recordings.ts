@@ -5,12 +5,12 @@ import type { EdgeEnd, EdgeProtocol, EdgeSample } from "./edges.ts";
 import type { PolicyChange } from "./explain.ts";
 
 /** Lines of one answer. */
-export const RECALL_LINES_MAX = 100;
+export const RECORDING_LINES_MAX = 100;
 export const RECORDED_PATH_CHARS_MAX = 256;
 /** Of each other text of a recorded call. */
 export const RECORDED_CHARS_MAX = 128;
 
-export interface Recall {
+export interface RecordingQuery {
   /** `failures`: each line of the answer is the JSON of a FailedCall. `refusals`: of a DecisionRecord. */
   readonly kind: "failures" | "refusals";
   /** For `failures`: see edgeKeyOf(). */
@@ -92,7 +92,7 @@ export interface RecordingsPage {
   readonly missing: readonly string[];
 }
 
-export interface ShownCall extends Omit<FailedCall, "agoMs" | "decision"> {
+export interface FailedCallView extends Omit<FailedCall, "agoMs" | "decision"> {
   /** The flags in words. */
   readonly meaning: string | undefined;
   readonly atMs: number;
@@ -113,7 +113,7 @@ export interface HostGap {
 export interface RecordingPage extends RecordingSummary {
   readonly atMs: number;
   /** Newest first. */
-  readonly calls: readonly ShownCall[];
+  readonly calls: readonly FailedCallView[];
   /** With these roles the operator would see more calls. */
   readonly missingRoles: readonly string[];
   /** A sentence for each other config server whose data is missing. */

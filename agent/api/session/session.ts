@@ -4,8 +4,8 @@
 import type { RolloutReport } from "../ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { PendingStep } from "./adoption.ts";
-import type { GivenChallenge, GivenCredential } from "./credentials.ts";
-import type { DecisionAnswer } from "./decisions.ts";
+import type { AcmeChallenge, HostCredential } from "./credentials.ts";
+import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { GossipView, MemberChange } from "./gossip.ts";
@@ -19,11 +19,11 @@ export const UNIT_BYTES_MAX = 1_048_576;
 export const UNITS_PER_MESSAGE_MAX = 256;
 export const MESSAGE_BYTES_MAX = 8_388_608;
 /** How the server closes the session (RFC 6455 7.4.2) of a second machine that shows a host's certificate; with copyReason(). */
-export const COPY_CLOSE_CODE = 4410;
+export const CLONE_CLOSE_CODE = 4410;
 /** Agents of earlier versions show it as it is. */
-export const copyReason = (first: string): string =>
+export const cloneReason = (first: string): string =>
   `a copy of the machine at ${first}: join here with a token of its own`;
-export const firstInCopyReason = (reason: string): string | undefined =>
+export const originalInCloneReason = (reason: string): string | undefined =>
   /^a copy of the machine at ([0-9a-fA-F.:]{2,45}): /.exec(reason)?.[1];
 
 /** Of the request that opens a session: the addresses that the machine has, with commas. They only keep a host where it is: one that
@@ -31,7 +31,7 @@ export const firstInCopyReason = (reason: string): string | undefined =>
 export const ADDRESSES_HEADER = "ironmesh-addresses";
 export const ADDRESSES_MAX = 32;
 /** Places of one host that other programs have. */
-export const TAKEN_MAX = 256;
+export const PORT_CONFLICTS_MAX = 256;
 
 /** POST /v1/addresses, from each address of the host that others may dial. */
 export interface AddressesRequest {
@@ -56,7 +56,7 @@ export interface ReadinessRequest {
 export const READY_MAX = 99;
 
 /** A piece of configuration addressed by the SHA-256 (hex) of its body's UTF-8 bytes. */
-export interface Unit {
+export interface ConfigUnit {
   readonly hash: string;
   /** Canonical JSON of a UnitBody. */
   readonly body: string;
@@ -77,7 +77,7 @@ export type UnitBody =
   | { readonly is: "step"; readonly step: PendingStep };
 
 /** A resource that refuses more than it says, because parts of it cannot be enforced on a host. */
-export interface ClosedPart {
+export interface FailClosedResource {
   /** `KIND NAMESPACE/NAME` */
   readonly document: string;
   /** Their paths; of many, the first. */
@@ -203,13 +203,13 @@ export type AgentMessage =
 export interface DecisionReply {
   readonly type: "decision";
   readonly turn: number;
-  readonly answer?: DecisionAnswer | undefined;
+  readonly answer?: DecisionResponse | undefined;
   readonly error?: string | undefined;
 }
 
 export type ServerMessage =
   /** Units the agent lacks come first, in one or more `units` messages; the manifest makes them count. */
-  | { readonly type: "units"; readonly units: readonly Unit[] }
+  | { readonly type: "units"; readonly units: readonly ConfigUnit[] }
   | { readonly type: "manifest"; readonly manifest: SignedManifest }
   /** Instead of those two, to agents that speak it; see deltas.ts. */
   | PacksMessage
@@ -221,9 +221,9 @@ export type ServerMessage =
   /** To agents that speak it, before the version that needs them. All that the host is to have, in one or more messages. */
   | {
       readonly type: "credentials";
-      readonly credentials: readonly GivenCredential[];
+      readonly credentials: readonly HostCredential[];
       /** All, in each message. */
-      readonly challenges: readonly GivenChallenge[];
+      readonly challenges: readonly AcmeChallenge[];
       readonly isLast: boolean;
     }
   | ServerList

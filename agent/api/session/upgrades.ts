@@ -7,8 +7,8 @@ export const SPEAKS_UPGRADES = "upgrades";
 /** The package's version and eight digits of the executable's SHA-256: `0.1.0+20261224131601-1f0c9a77`. */
 export const isBuildName = (text: string): boolean => /^[0-9][0-9A-Za-z.+~-]{0,95}$/.test(text);
 
-export const TRIAL_SECONDS_MIN = 10;
-export const TRIAL_SECONDS_MAX = 90_000;
+export const CANARY_SECONDS_MIN = 10;
+export const CANARY_SECONDS_MAX = 90_000;
 export const UPGRADE_TEXT_CHARS_MAX = 500;
 
 export type UpgradeOrder =

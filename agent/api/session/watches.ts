@@ -64,7 +64,7 @@ export interface WatchedCalls {
 
 export type HostCalls =
   | ({ readonly host: string; readonly calls: readonly AccessRecord[] } & Omit<
-      WatchAnswer,
+      WatchResult,
       "lines"
     >)
   /** Without `error`: its agent has no session with this server. */
@@ -86,7 +86,7 @@ export interface Watch {
   readonly direction: "inbound" | "outbound";
 }
 
-export interface WatchAnswer {
+export interface WatchResult {
   /** Each is the JSON of an AccessRecord. */
   readonly lines: readonly string[];
   /** Calls that matched and were left out, for the rate or the size. */
@@ -103,6 +103,6 @@ export interface WatchAnswer {
 export interface WatchReply {
   readonly type: "watch";
   readonly turn: number;
-  readonly answer?: WatchAnswer | undefined;
+  readonly answer?: WatchResult | undefined;
   readonly error?: string | undefined;
 }

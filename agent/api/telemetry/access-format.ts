@@ -4,13 +4,13 @@ import { addressIn, type Operator, partsOf, portIn } from "../../base/format/fie
 import {
   boundedLine,
   calledIdentityOf,
-  cut,
   directionOf,
   type LoggedCall,
   ownWorkloadOf,
+  truncate,
 } from "../../base/format/logged-call.ts";
-import { formatTime, unknownTimeWord } from "../../base/format/time-format.ts";
-import { inertJson } from "../../base/log.ts";
+import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
+import { escapeJsonForTerminal } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { GRPC_STATUSES } from "../schema/grpc-status.ts";
 import { headerReader, withoutQuery } from "./call-filter.ts";
@@ -28,7 +28,7 @@ type Value = string | number | undefined;
 /** `host`: the name of this host in the mesh. */
 type Reader = (call: LoggedCall, host: string) => Value;
 /** Values that are longer than `valueCharsMax` are cut. */
-type Render<T> = (call: LoggedCall, valueCharsMax: number) => T;
+type Renderer<T> = (call: LoggedCall, valueCharsMax: number) => T;
 
 /** `text` wins over `labels`. With neither, or with empty `labels`, a line is the default JSON. */
 export interface LogFormat {
@@ -57,15 +57,17 @@ export function compileFormat(
   if (Object.keys(labels).length === 0) return ok((_, json) => json);
   const render = compileLabels(labels, { host, omitsEmpty });
   if (!render.ok) return render;
-  return ok((call) => boundedLine((max) => inertJson(JSON.stringify(render.value(call, max)))));
+  return ok((call) =>
+    boundedLine((max) => escapeJsonForTerminal(JSON.stringify(render.value(call, max)))),
+  );
 }
 
 /** As in Envoy's typed JSON, an operator that stands alone keeps its type, and is null if it has no value. */
 function compileLabels(
   labels: LogLabels,
   options: FormatOptions,
-): Result<Render<{ readonly [key: string]: unknown }>, string> {
-  const entries: [string, Render<unknown>][] = [];
+): Result<Renderer<{ readonly [key: string]: unknown }>, string> {
+  const entries: [string, Renderer<unknown>][] = [];
   for (const [key, label] of Object.entries(labels)) {
     const render = compileLabel(label, options);
     if (!render.ok) return err(`${render.error} (key ${JSON.stringify(key)})`);
@@ -79,7 +81,7 @@ function compileLabels(
 function compileLabel(
   label: LogLabels[string],
   options: FormatOptions,
-): Result<Render<unknown>, string> {
+): Result<Renderer<unknown>, string> {
   if (typeof label === "object") return compileLabels(label, options);
   if (typeof label !== "string") return ok(() => label);
   const [only, ...others] = partsOf(label) ?? [];
@@ -100,11 +102,11 @@ function compileTemplate(
   format: string,
   options: FormatOptions,
   escapes: boolean,
-): Result<Render<string>, string> {
+): Result<Renderer<string>, string> {
   const parts = partsOf(format);
   if (parts === undefined) return err("has a `%` that begins no operator: write `%%` for the sign");
   const absent = options.omitsEmpty ? "" : "-";
-  const renders: Render<string>[] = [];
+  const renders: Renderer<string>[] = [];
   let isQuoted = false;
   for (const part of parts) {
     if (typeof part === "string") {
@@ -126,13 +128,13 @@ function compileTemplate(
 function compileOperator(
   operator: Operator,
   { host }: FormatOptions,
-): Result<Render<Value>, string> {
+): Result<Renderer<Value>, string> {
   const { name, length } = operator;
   const read = readerOf(operator);
   if (!read.ok) return err(`has \`%${name}%\`: ${read.error}`);
   return ok((call, max) => {
     const value = read.value(call, host);
-    return typeof value === "string" ? cut(value.slice(0, length), max) || undefined : value;
+    return typeof value === "string" ? truncate(value.slice(0, length), max) || undefined : value;
   });
 }
 
@@ -167,7 +169,7 @@ function headersWithoutQuery(argument: string): Result<Reader, string> {
 }
 
 function startTime(format: string): Result<Reader, string> {
-  const unknown = unknownTimeWord(format);
+  const unknown = unknownTimeSpecifier(format);
   if (unknown !== undefined) return err(`${unknown} is not supported in times`);
   const read = field("start_time");
   return ok(format === "" ? read : (call) => formatTime(format, new Date(read(call) ?? 0)));
@@ -209,7 +211,7 @@ const WITH_ARGUMENT = new Map<string, (argument: string) => Result<Reader, strin
 ]);
 
 /** The three operators of a field that holds `ADDRESS:PORT`. */
-function place(prefix: string, name: string): { readonly [operator: string]: Reader } {
+function addressOperators(prefix: string, name: string): { readonly [operator: string]: Reader } {
   const text = ({ record }: LoggedCall): string => String(record[name] ?? "");
   return {
     [`${prefix}_ADDRESS`]: text,
@@ -235,18 +237,18 @@ const PLAIN = new Map<string, Reader>(
     ROUTE_NAME: field("route_name"),
     REQUESTED_SERVER_NAME: field("requested_server_name"),
     HOSTNAME: (_, host) => host,
-    ...place("DOWNSTREAM_REMOTE", "downstream_remote_address"),
-    ...place("DOWNSTREAM_DIRECT_REMOTE", "downstream_remote_address"),
-    ...place("DOWNSTREAM_LOCAL", "downstream_local_address"),
+    ...addressOperators("DOWNSTREAM_REMOTE", "downstream_remote_address"),
+    ...addressOperators("DOWNSTREAM_DIRECT_REMOTE", "downstream_remote_address"),
+    ...addressOperators("DOWNSTREAM_LOCAL", "downstream_local_address"),
     DOWNSTREAM_PEER_URI_SAN: field("downstream_peer_identity"),
-    ...place("UPSTREAM_REMOTE", "upstream_host"),
+    ...addressOperators("UPSTREAM_REMOTE", "upstream_host"),
     UPSTREAM_HOST: field("upstream_host"),
     UPSTREAM_CLUSTER: field("upstream_cluster"),
     UPSTREAM_CLUSTER_RAW: field("upstream_cluster"),
     UPSTREAM_PEER_URI_SAN: calledIdentityOf,
     UPSTREAM_REQUEST_ATTEMPT_COUNT: ({ attempts }) => attempts,
     UPSTREAM_TRANSPORT_FAILURE_REASON: field("upstream_transport_failure_reason"),
-    ...place("UPSTREAM_LOCAL", "upstream_local_address"),
+    ...addressOperators("UPSTREAM_LOCAL", "upstream_local_address"),
     IRONMESH_DECISION_ID: field("decision_id"),
     IRONMESH_DIRECTION: directionOf,
     IRONMESH_WORKLOAD: ownWorkloadOf,

@@ -1,6 +1,6 @@
 // Filters of the access log, and the headers that logs may read. Data threads load this file, so it imports no schema.
 // Attribute names are Envoy's: https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
-import { type CelVocabulary, compileCel } from "../../base/format/cel.ts";
+import { type CelEnvironment, compileCel } from "../../base/format/cel.ts";
 import { directionOf, type LoggedCall, ownWorkloadOf } from "../../base/format/logged-call.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { parseDuration } from "../schema/duration.ts";
@@ -79,7 +79,7 @@ const int = (read: (call: LoggedCall) => number | string | undefined) =>
   }) as const;
 const identity = field("downstream_peer_identity");
 
-const VOCABULARY: CelVocabulary<LoggedCall> = {
+const VOCABULARY: CelEnvironment<LoggedCall> = {
   parseDuration,
   maps: new Map([
     ["request.headers", (name) => headerReader("request", name)],

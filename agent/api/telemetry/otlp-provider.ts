@@ -1,7 +1,7 @@
 // `extensionProviders[].opentelemetry` of the MeshConfig: a collector that receives OTLP.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
 import * as z from "zod";
-import { across, duration, fields, filledList, list } from "../schema/schema-parts.ts";
+import { across, duration, fields, list, nonEmptyList } from "../schema/schema-parts.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
 import { providerService } from "./provider-service.ts";
 
@@ -68,7 +68,7 @@ export const openTelemetryProvider = fields(
       .max(4096)
       .optional()
       .describe("Bytes of a path or a header value that a span keeps. Default 256."),
-    propagation: filledList(z.enum(["W3C", "B3", "B3_SINGLE"]))
+    propagation: nonEmptyList(z.enum(["W3C", "B3", "B3_SINGLE"]))
       .optional()
       .describe(
         "Not in Istio. Formats of trace headers that the next hop always gets. Agents read all three, and update those that a request has. Default: W3C.",

@@ -6,11 +6,11 @@ test("a server name says port, service, workload and namespace, and comes back",
   const target = { port: 9080, service: "reviews", workload: "reviews-v1", namespace: "default" };
   expect(writeServerName(target)).toBe("9080.reviews.reviews-v1.default.ironmesh");
   expect(parseServerName(writeServerName(target))).toEqual(target);
-  const far = { ...target, host: hostLabel("DB-1.example.com") };
-  expect(writeServerName(far)).toMatch(
+  const withHost = { ...target, host: hostLabel("DB-1.example.com") };
+  expect(writeServerName(withHost)).toMatch(
     /^9080\.reviews\.reviews-v1\.default\.db-1-example-com-\w{6}\.ironmesh$/,
   );
-  expect(parseServerName(writeServerName(far))).toEqual(far);
+  expect(parseServerName(writeServerName(withHost))).toEqual(withHost);
 });
 
 test("a server name that is not exactly ours is nobody's", () => {

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readResources } from "../read-yaml.ts";
 
-function complaints(
+function problemsIn(
   kind: string,
   spec: string,
   apiVersion = "gateway.networking.k8s.io/v1",
@@ -17,33 +17,33 @@ spec: ${spec}`;
 
 test("a GRPCRoute matches by names of gRPC or by regular expressions", () => {
   const method = (fields: string) =>
-    complaints("GRPCRoute", `{ rules: [{ matches: [{ method: { ${fields} } }] }] }`);
-  const place = "spec.rules[0].matches[0].method";
+    problemsIn("GRPCRoute", `{ rules: [{ matches: [{ method: { ${fields} } }] }] }`);
+  const path = "spec.rules[0].matches[0].method";
   expect(method("service: a.B, method: C")).toEqual([]);
   expect(method("type: RegularExpression, service: 'a.*'")).toEqual([]);
-  expect(method("type: Exact")).toEqual([`${place} must have service or method`]);
-  expect(method("service: a/B")).toEqual([`${place}.service must be a name of gRPC`]);
+  expect(method("type: Exact")).toEqual([`${path} must have service or method`]);
+  expect(method("service: a/B")).toEqual([`${path}.service must be a name of gRPC`]);
   expect(method("type: RegularExpression, method: '('")[0]).toStartWith(
-    `${place}.method must be a regex of RE2`,
+    `${path}.method must be a regex of RE2`,
   );
 });
 
 test("TCPRoutes and TLSRoutes have one rule, and TLSRoutes no addresses", () => {
   const rule = "{ backendRefs: [{ name: a, port: 1 }] }";
   for (const kind of ["TCPRoute", "TLSRoute"]) {
-    expect(complaints(kind, `{ rules: [${rule}] }`)).toEqual([]);
-    expect(complaints(kind, `{ rules: [${rule}, ${rule}] }`)).toEqual([
+    expect(problemsIn(kind, `{ rules: [${rule}] }`)).toEqual([]);
+    expect(problemsIn(kind, `{ rules: [${rule}, ${rule}] }`)).toEqual([
       "spec.rules must be one rule: nothing tells connections apart",
     ]);
   }
-  expect(complaints("TLSRoute", `{ hostnames: [10.0.0.1], rules: [${rule}] }`)).toEqual([
+  expect(problemsIn("TLSRoute", `{ hostnames: [10.0.0.1], rules: [${rule}] }`)).toEqual([
     "spec.hostnames[0] must be a name: a ClientHello names no address",
   ]);
 });
 
 test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
   const rule = "{ backendRefs: [{ name: a, port: 1 }] }";
-  const udp = (spec: string) => complaints("UDPRoute", spec, "gateway.networking.k8s.io/v1alpha2");
+  const udp = (spec: string) => problemsIn("UDPRoute", spec, "gateway.networking.k8s.io/v1alpha2");
   expect(udp(`{ parentRefs: [{ name: a }], rules: [${rule}] }`)).toEqual([]);
   expect(udp(`{ rules: [${rule}, ${rule}] }`)).toEqual([
     "spec.rules must be one rule: nothing tells datagrams apart",
@@ -52,7 +52,7 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
     "spec.parentRefs[0].kind must be Gateway: callers within the mesh reach a UDP port by the name of its service",
   ]);
   const listener = (more: string) =>
-    complaints(
+    problemsIn(
       "Gateway",
       `{ gatewayClassName: a, listeners: [{ name: dns, port: 53, protocol: UDP${more} }] }`,
     );
@@ -61,7 +61,7 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
     "spec.listeners[0].hostname holds for no UDP: its clients name no host",
   ]);
   const server = "{ port: { number: 53, name: dns, protocol: UDP }, hosts: ['*'] }";
-  expect(complaints("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1")).toEqual([
+  expect(problemsIn("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1")).toEqual([
     "spec.servers[0].port.protocol must not be UDP, which Istio's Gateway has not: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
   ]);
 });
@@ -69,7 +69,7 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
 test("of a listener's `options` those are known that Istio has, where the agent ends the TLS", () => {
   const withTls = (tls: string, protocol = "HTTPS"): readonly string[] => {
     const listener = `{ name: a, port: 443, protocol: ${protocol}, tls: { ${tls} } }`;
-    return complaints(
+    return problemsIn(
       "Gateway",
       `{ gatewayClassName: istio, listeners: [${listener}] }`,
       "gateway.networking.k8s.io/v1",
@@ -78,16 +78,16 @@ test("of a listener's `options` those are known that Istio has, where the agent 
   const mode = "gateway.istio.io/tls-terminate-mode";
   const suites = "gateway.istio.io/tls-cipher-suites";
   const shop = "certificateRefs: [{ name: shop }]";
-  const place = "spec.listeners[0].tls";
+  const path = "spec.listeners[0].tls";
   expect(withTls(`options: { ${mode}: ISTIO_MUTUAL }`)).toEqual([]);
   expect(withTls(`options: { ${mode}: MUTUAL }`)).toEqual([
-    `${place}.certificateRefs is missing: name a certificate`,
+    `${path}.certificateRefs is missing: name a certificate`,
   ]);
   expect(withTls(`${shop}, options: { ${suites}: 'ECDHE-RSA-AES128-GCM-SHA256, DES' }`)).toEqual([
-    `${place}.options["${suites}"] has DES, which is no cipher suite`,
+    `${path}.options["${suites}"] has DES, which is no cipher suite`,
   ]);
   expect(withTls(`mode: Passthrough, options: { ${mode}: SIMPLE }`, "TLS")).toEqual([
-    `${place}.options holds only for mode Terminate`,
+    `${path}.options holds only for mode Terminate`,
   ]);
   expect(withTls(`${shop}, options: { example.com/any: a }`)).toHaveLength(1);
 });
@@ -95,10 +95,10 @@ test("of a listener's `options` those are known that Istio has, where the agent 
 test("a waypoint's Gateway is refused with a word on what does its work", () => {
   const spec =
     "{ gatewayClassName: istio-waypoint, listeners: [{ name: mesh, port: 15008, protocol: HBONE }] }";
-  expect(complaints("Gateway", spec)).toContainEqual(
+  expect(problemsIn("Gateway", spec)).toContainEqual(
     expect.stringContaining("spec.listeners[0].protocol is HBONE, which waypoints"),
   );
-  expect(complaints("Gateway", spec.replace("HBONE", "http"))).toContainEqual(
+  expect(problemsIn("Gateway", spec.replace("HBONE", "http"))).toContainEqual(
     'spec.listeners[0].protocol must be HTTP or HTTPS or TLS or TCP or UDP, not "http"',
   );
 });
@@ -106,16 +106,16 @@ test("a waypoint's Gateway is refused with a word on what does its work", () => 
 test("a server of Istio's Gateway has no TLS where its protocol has none, but may say so", () => {
   const withTls = (protocol: string, tls: string): readonly string[] => {
     const server = `{ port: { number: 8443, name: a, protocol: ${protocol} }, hosts: ['*'], tls: { ${tls} } }`;
-    return complaints("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1");
+    return problemsIn("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1");
   };
-  const place = "spec.servers[0].tls";
+  const path = "spec.servers[0].tls";
   expect(withTls("HTTP", "mode: PASSTHROUGH")).toEqual([]);
   expect(withTls("HTTP", "mode: SIMPLE, credentialName: a")).toEqual([
-    `${place}.mode holds only for protocol HTTPS and TLS`,
+    `${path}.mode holds only for protocol HTTPS and TLS`,
   ]);
   // Clients would come in plaintext.
   expect(withTls("HTTP", "serverCertificate: /a, privateKey: /b")).toHaveLength(2);
   expect(withTls("TCP", "credentialName: a")).toEqual([
-    `${place} must not be there for TCP: write protocol TLS`,
+    `${path} must not be there for TCP: write protocol TLS`,
   ]);
 });

@@ -12,7 +12,7 @@ interface Term<S> {
   read(subject: S): Value;
 }
 
-export interface CelVocabulary<S> {
+export interface CelEnvironment<S> {
   /** By dotted name. */
   readonly attributes: ReadonlyMap<string, Term<S>>;
   /** Maps of strings. Each returns the reader of one key, or the reason why the key is refused. */
@@ -24,10 +24,10 @@ export interface CelVocabulary<S> {
 /** The predicate is false where CEL yields an error, as in Envoy. The error is a predicate about the expression, with the position. */
 export function compileCel<S>(
   text: string,
-  vocabulary: CelVocabulary<S>,
+  environment: CelEnvironment<S>,
 ): Result<(subject: S) => boolean, string> {
   try {
-    const { read } = new Parser(text, vocabulary).whole();
+    const { read } = new Parser(text, environment).parse();
     return ok((subject) => read(subject) === true);
   } catch (cause) {
     if (cause instanceof CelProblem) return err(cause.message);
@@ -84,16 +84,16 @@ const logical = <S>(terms: readonly Term<S>[], decisive: boolean): Term<S> => ({
 
 class Parser<S> {
   readonly #tokens: readonly RegExpExecArray[];
-  readonly #vocabulary: CelVocabulary<S>;
+  readonly #environment: CelEnvironment<S>;
   #at = 0;
   #depth = 0;
 
-  constructor(text: string, vocabulary: CelVocabulary<S>) {
+  constructor(text: string, environment: CelEnvironment<S>) {
     this.#tokens = [...text.matchAll(TOKEN)];
-    this.#vocabulary = vocabulary;
+    this.#environment = environment;
   }
 
-  whole(): Term<S> {
+  parse(): Term<S> {
     const term = this.#or();
     if (this.#peek() !== "") this.#fail("expected a comparison, `&&`, `||` or the end");
     return this.#typed(term, "bool");
@@ -166,7 +166,7 @@ class Parser<S> {
     if (this.#take("true") || this.#take("false")) return constant("bool", token === "true");
     if (this.#take("has")) return present(this.#enclosed(() => this.#attribute()).read);
     if (!this.#take("duration")) return this.#attribute();
-    const ms = this.#vocabulary.parseDuration(this.#enclosed(() => this.#text()));
+    const ms = this.#environment.parseDuration(this.#enclosed(() => this.#text()));
     return ms.ok ? constant("duration", ms.value) : this.#fail(`the duration ${ms.error}`, -2);
   }
 
@@ -178,14 +178,14 @@ class Parser<S> {
       this.#expect("]");
       return { type: "string", read };
     }
-    const { attributes, maps } = this.#vocabulary;
+    const { attributes, maps } = this.#environment;
     const known = [...attributes.keys(), ...[...maps.keys()].map((map) => `${map}['NAME']`)];
     const reason = `${name} is not supported; known are ${known.join(", ")}`;
     return attributes.get(name) ?? this.#fail(reason, start - this.#at);
   }
 
   #entry(map: string, key: string): Term<S>["read"] {
-    const read = this.#vocabulary.maps.get(map)?.(key) ?? err(`${map} is no map`);
+    const read = this.#environment.maps.get(map)?.(key) ?? err(`${map} is no map`);
     return read.ok ? read.value : this.#fail(read.error, -1);
   }
 
@@ -235,7 +235,7 @@ class Parser<S> {
   /** `offset`: of the token to blame, from the next one. */
   #fail(reason: string, offset = 0): never {
     const token = this.#tokens[this.#at + offset];
-    const place = token === undefined ? "its end" : `character ${token.index + 1}`;
-    throw new CelProblem(`has an error at ${place}: ${reason}`);
+    const position = token === undefined ? "its end" : `character ${token.index + 1}`;
+    throw new CelProblem(`has an error at ${position}: ${reason}`);
   }
 }

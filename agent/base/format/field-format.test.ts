@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { fillFormat, operatorsIn } from "./field-format.ts";
-import { formatTime, unknownTimeWord } from "./time-format.ts";
+import { formatTime, unknownTimeSpecifier } from "./time-format.ts";
 
 test("a value that is filled in early is no format to those who fill in the rest", () => {
   const early = fillFormat(
@@ -25,5 +25,10 @@ test("times are written as strftime does", () => {
     "Sun, 04 Jan 2026 05:06:07 UTC|2026-01-04 05:06:07+0000| 4 26 01 %",
   );
   expect(formatTime("%s.%3f %E3S %6f %f", at)).toBe("1767503167.089 07.089 089000 089000000");
-  expect(["%Y%q", "%", "%E0S", "%Y"].map(unknownTimeWord)).toEqual(["%q", "%", "%E", undefined]);
+  expect(["%Y%q", "%", "%E0S", "%Y"].map(unknownTimeSpecifier)).toEqual([
+    "%q",
+    "%",
+    "%E",
+    undefined,
+  ]);
 });

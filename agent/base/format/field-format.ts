@@ -46,6 +46,7 @@ export const operatorsIn = (format: string): readonly Operator[] | undefined =>
   partsOf(format)?.filter((part) => typeof part !== "string");
 
 /** Of `ADDRESS:PORT`. */
-export const addressIn = (place: string): string =>
-  place.slice(0, place.lastIndexOf(":")).replace(/^\[|\]$/g, "");
-export const portIn = (place: string): string => place.slice(place.lastIndexOf(":") + 1);
+export const addressIn = (addressAndPort: string): string =>
+  addressAndPort.slice(0, addressAndPort.lastIndexOf(":")).replace(/^\[|\]$/g, "");
+export const portIn = (addressAndPort: string): string =>
+  addressAndPort.slice(addressAndPort.lastIndexOf(":") + 1);

@@ -1,5 +1,5 @@
 // A request, connection or flow at its end, as the access log and `meshctl tap` read it, and the bound of the line that it becomes.
-import { inertJson } from "../log.ts";
+import { escapeJsonForTerminal } from "../log.ts";
 
 /** In the field names of Istio's JSON access log. */
 export interface AccessRecord {
@@ -75,7 +75,7 @@ export const recordedCall = (
 export const LINE_BYTES_MAX = 4_000;
 const VALUE_CHARS_MAX = 2_048;
 
-export const cut = (value: string, charsMax: number): string =>
+export const truncate = (value: string, charsMax: number): string =>
   value.length > charsMax ? `${value.slice(0, charsMax)}...` : value;
 
 /** Shortens the longest values until the line fits, so JSON stays valid and status and identities survive. */
@@ -89,12 +89,12 @@ export function boundedLine(render: (valueCharsMax: number) => string): string {
 
 /** One JSON object, without a line feed. */
 export function jsonLine(record: AccessRecord): string {
-  const whole = inertJson(JSON.stringify(record));
+  const whole = escapeJsonForTerminal(JSON.stringify(record));
   if (whole.length * 3 <= LINE_BYTES_MAX) return whole;
   return boundedLine((charsMax) =>
-    inertJson(
+    escapeJsonForTerminal(
       JSON.stringify(record, (_, value) =>
-        typeof value === "string" ? cut(value, charsMax) : value,
+        typeof value === "string" ? truncate(value, charsMax) : value,
       ),
     ),
   );

@@ -39,7 +39,7 @@ const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
 const STATEMENT_START = /\n\t\t(?![\t}])/;
 const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
 const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
-const WORD = /"[^"]*"|\S+/g;
+const TOKEN = /"[^"]*"|\S+/g;
 
 /** Fails if the text ends inside a table. */
 export function parseListing(text: string): Result<readonly ListedTable[], string> {
@@ -80,10 +80,10 @@ function parseElements(statements: readonly string[]): readonly ListedElement[] 
   const text = statements.find((one) => one.startsWith("elements = {")) ?? "";
   const list = text.slice(text.indexOf("{") + 1, text.lastIndexOf("}")).trim();
   return (list.match(ELEMENT) ?? []).map((element) => {
-    const words = element.match(WORD) ?? [];
+    const tokens = element.match(TOKEN) ?? [];
     const key: string[] = [];
-    for (let at = 0; at === 0 || words[at - 1] === "."; at += 2)
-      key.push((words[at] ?? "").replaceAll('"', ""));
+    for (let at = 0; at === 0 || tokens[at - 1] === "."; at += 2)
+      key.push((tokens[at] ?? "").replaceAll('"', ""));
     return { key, packets: Number(/ counter packets (\d+)/.exec(element)?.[1] ?? 0) };
   });
 }

@@ -4,7 +4,7 @@ const padded = (value: number, digits = 2): string => `${value}`.padStart(digits
 const DAYS = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 
-const WORDS: { readonly [word: string]: (at: Date) => string } = {
+const SPECIFIERS: { readonly [specifier: string]: (at: Date) => string } = {
   "%": () => "%",
   Y: (at) => `${at.getUTCFullYear()}`,
   y: (at) => padded(at.getUTCFullYear() % 100),
@@ -23,20 +23,21 @@ const WORDS: { readonly [word: string]: (at: Date) => string } = {
   z: () => "+0000",
 };
 /** `%3f`: digits of a second; `%E3S`: seconds with them. Nine digits at most. */
-const WORD = /%(?:E([1-9])S|([1-9])?f|(.))/gs;
+const SPECIFIER = /%(?:E([1-9])S|([1-9])?f|(.))/gs;
 const DIGITS_MAX = 9;
 
 const fraction = (at: Date, digits: number): string =>
   padded(at.getUTCMilliseconds(), 3).padEnd(DIGITS_MAX, "0").slice(0, digits);
 
 export const formatTime = (format: string, at: Date): string =>
-  format.replace(WORD, (_, seconds?: string, digits?: string, word?: string) => {
-    if (word !== undefined) return WORDS[word]?.(at) ?? "";
+  format.replace(SPECIFIER, (_, seconds?: string, digits?: string, specifier?: string) => {
+    if (specifier !== undefined) return SPECIFIERS[specifier]?.(at) ?? "";
     if (seconds === undefined) return fraction(at, Number(digits ?? DIGITS_MAX));
     return `${padded(at.getUTCSeconds())}.${fraction(at, Number(seconds))}`;
   });
 
 /** The first word that is not known. */
-export const unknownTimeWord = (format: string): string | undefined =>
-  [...format.matchAll(WORD)].find(([, , , word]) => word !== undefined && !(word in WORDS))?.[0] ??
-  /%$/.exec(format.replace(WORD, ""))?.[0];
+export const unknownTimeSpecifier = (format: string): string | undefined =>
+  [...format.matchAll(SPECIFIER)].find(
+    ([, , , specifier]) => specifier !== undefined && !(specifier in SPECIFIERS),
+  )?.[0] ?? /%$/.exec(format.replace(SPECIFIER, ""))?.[0];

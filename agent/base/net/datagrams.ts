@@ -49,13 +49,13 @@ export interface CapturedDatagram {
 }
 
 /** One that a client from outside sent to a port of ours. */
-export interface AskedDatagram extends CapturedDatagram {
+export interface DirectDatagram extends CapturedDatagram {
   /** Outlives the event. Its answers come from the address and port that the client asked. */
-  answerer(): Answerer;
+  replySender(): ReplySender;
 }
 
 /** Says things to whom sent a datagram, from where it was going. */
-export interface Answerer {
+export interface ReplySender {
   /** False: the kernel does not take it now, and it is lost. */
   send(bytes: Uint8Array, start: number, end: number): boolean;
 }
@@ -76,7 +76,7 @@ export interface DatagramNetwork {
   connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string;
   callApp(call: AppCall, events: DatagramEvents): DatagramSocket | string;
   /** A socket between the same two addresses as a mesh stream. `from`: our port; undefined: the kernel's choice. */
-  beside(
+  connectAlongside(
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
@@ -87,5 +87,5 @@ export interface DatagramNetwork {
   exportKey(stream: Stream, label: string, bytes: number): Uint8Array;
   /** AES-128-GCM under a key of 16 bytes. */
   aead(key: Uint8Array): Aead;
-  answerer(from: OriginalDestination, to: OriginalDestination): Answerer;
+  replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
 }

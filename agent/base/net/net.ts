@@ -4,7 +4,7 @@ import type { TlsFacts } from "./tls-settings.ts";
 
 /** Bytes that an event shows are valid only while the handler runs. They lie in the thread's arena. Plain and TLS alike, the
  *  handler may overwrite [start, end + EDIT_ROOM): heads are edited in place and sent from where they were received. */
-export const EDIT_ROOM = 8192;
+export const EDIT_HEADROOM = 8192;
 
 /** A failed stream of HTTP/2 whose request its server did not begin with, by its own word or because none of it left (RFC 9113 8.7): it may
  *  be asked again, whatever it is. */
@@ -40,7 +40,7 @@ export interface Stream {
   /** From now on the peer gets a reset if this process dies, instead of a FIN that looks like a complete stream. Plain TCP alone has it. */
   resetIfAbandoned?(): void;
   /** Lets go of its descriptor, if `mayGo` says so: no event follows here. False: something is under way. Plain TCP alone has it. */
-  release?(mayGo: (fd: number) => boolean): boolean;
+  release?(mayRelease: (fd: number) => boolean): boolean;
   /** On a stream of a carrier: tells the agent that dialled that a link follows the next 101. False: that agent knows no links. */
   announceLink?(): boolean;
   /** At the end that dialled, after announceLink(): where the link is resumed. */
@@ -51,14 +51,14 @@ export interface Stream {
   /** The answer is complete, but the end of the stream has not come: later writes wait for it. */
   readonly isSettling?: boolean;
   /** It ended because the connection under it did, with all its streams: nobody meant this one. */
-  readonly isCarrierGone?: boolean;
+  readonly isSessionGone?: boolean;
   /** Bytes, or an end, may have arrived that no event has shown yet. Not known of every transport. */
   readonly hasUnread?: boolean;
   /** The request at hand asks for a tunnel (RFC 8441): the Sec-WebSocket-Accept that must come with a 101, and a 2xx that is none would
    *  be taken for one. */
   readonly awaitsAccept?: string | undefined;
   /** What its peer speaks, as logs call it, when that is not the HTTP/1.1 which is read and written here. */
-  readonly speaks?: "HTTP/2";
+  readonly wireProtocol?: "HTTP/2";
   /** Text of the remote address, without port; made when asked. IPv4-mapped addresses are shown as IPv4. */
   readonly peerAddress: string;
   readonly peerPort: number;
@@ -111,7 +111,7 @@ export type MeshRefusal =
   | "tls_error";
 
 /** Of the HTTP/2 connections to an endpoint. */
-export interface Http2Terms {
+export interface Http2Options {
   /** Requests under way on one. */
   readonly streamsMax?: number;
   readonly pingEveryMs?: number;
@@ -120,7 +120,7 @@ export interface Http2Terms {
 }
 
 /** TLS to a server that is no agent. Files are PEM, of this host. */
-export interface OutsideTls {
+export interface TlsOrigination {
   /** Sent by name, unless it is an address. */
   readonly serverName: string;
   /** The certificate must be for one of these: host names, addresses or URIs. Absent: for `serverName`. */
@@ -162,14 +162,14 @@ export interface PlainTarget {
   /** The caller may be a container on the same bridge. */
   readonly isNeighbour?: true | undefined;
   /** What is written and read is HTTP/1.1; who is dialled speaks this (agent/protocol/http2/pools/app-connections.ts). */
-  readonly speaks?: "http2" | undefined;
-  readonly http2?: Http2Terms | undefined;
+  readonly wireProtocol?: "http2" | undefined;
+  readonly http2?: Http2Options | undefined;
   /** Addresses to try next if no program listens there. */
-  readonly elsewhere?: readonly string[] | undefined;
+  readonly fallbackAddresses?: readonly string[] | undefined;
   /** What is written and read goes through it. Absent: in the clear. */
-  readonly tls?: OutsideTls | undefined;
+  readonly tls?: TlsOrigination | undefined;
   /** What a connection with `tls` or `speaks` begins with, before both. */
-  readonly greeting?: Uint8Array | undefined;
+  readonly preamble?: Uint8Array | undefined;
   /** Probes of TCP's own while the connection is idle. Absent: none. */
   readonly keepalive?: KeepaliveTimes | undefined;
   /** Only asks whether a program listens. The app does not notice a stream that is reset in onOpen(). */
@@ -200,9 +200,9 @@ export interface MeshTarget {
   /** `ADDRESS:PORT` that the peer is asked for by HTTP/2's CONNECT (HBONE); what flows is what that address gets. */
   readonly tunnelTo?: string | undefined;
   /** In another network: dialled by one of these gateways, never at its own address. */
-  readonly far?: FarHost | undefined;
+  readonly crossNetwork?: CrossNetworkHost | undefined;
 }
-export interface FarHost {
+export interface CrossNetworkHost {
   readonly host: string;
   readonly gateways: readonly GatewayAddress[];
   /** Its callers give a dial up after this. */
@@ -212,10 +212,10 @@ export interface FarHost {
 export type DialTarget = PlainTarget | MeshTarget;
 
 /** Where to go on after a dial that failed with `code`; undefined: nowhere. */
-export function elsewhereOf(target: DialTarget, code: string): PlainTarget | undefined {
+export function fallbackTargetOf(target: DialTarget, code: string): PlainTarget | undefined {
   if (target.is !== "plain" || code !== "ECONNREFUSED") return undefined;
-  const [address, ...elsewhere] = target.elsewhere ?? [];
-  return address === undefined ? undefined : { ...target, address, elsewhere };
+  const [address, ...fallbackAddresses] = target.fallbackAddresses ?? [];
+  return address === undefined ? undefined : { ...target, address, fallbackAddresses };
 }
 
 /** Where an accepted connection was going before the kernel redirected it. */

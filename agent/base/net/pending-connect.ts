@@ -7,9 +7,9 @@ import type { OriginalDestination } from "./net.ts";
  * unreachable  with EHOSTUNREACH
  * silent       the caller hears nothing, asks again by itself and gives up when it likes
  */
-export type Standing = "up" | "refused" | "unreachable" | "silent";
+export type ConnectResult = "up" | "refused" | "unreachable" | "silent";
 
-export interface HeldCall {
+export interface PendingConnect {
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;
   /** A program of this host calls. */
@@ -18,4 +18,4 @@ export interface HeldCall {
   readonly uid?: number | undefined;
 }
 
-export type TellStanding = (standing: Standing) => void;
+export type OnConnectResult = (result: ConnectResult) => void;

@@ -83,9 +83,9 @@ export interface MovableStream extends Stream {
   /** No event follows, and a descriptor belongs to the caller. Never call it inside an event of a socket. */
   moveOut(): MovedEnd;
   /** A record for the case that this process is killed. `later`: bytes are under way. */
-  describeKept(): MovedSocket | MovedLink | "later" | "never";
+  checkpoint(): MovedSocket | MovedLink | "later" | "never";
   /** Another process holds a copy of the relay's sockets from now on. */
-  markKept(): void;
+  markCheckpointed(): void;
 }
 
 export const movableOf = (stream: Stream | undefined): MovableStream | undefined =>

@@ -1,11 +1,11 @@
 // On what terms the agent ends the TLS of clients from outside.
 
 /** How the agent ends its clients' TLS. */
-export interface TlsTerms {
+export interface TlsSettings {
   /** The first that a client can check is shown. */
   readonly credentials: readonly Credential[];
   /** Absent: clients are asked for no certificate. */
-  readonly clients?: ClientTerms | undefined;
+  readonly clients?: ClientCertSettings | undefined;
   readonly minVersion: TlsVersion;
   readonly maxVersion: TlsVersion;
   /** Of TLS 1.2 and older, as OpenSSL names them. Absent: the runtime's. */
@@ -20,12 +20,12 @@ export type Credential =
   | { readonly name: string };
 
 /** Where Istio looks for authorities of clients that a credential itself does not have. */
-export const authoritiesBeside = (credential: string): string => `${credential}-cacert`;
+export const caCredentialOf = (credential: string): string => `${credential}-cacert`;
 
-export interface ClientTerms {
+export interface ClientCertSettings {
   readonly isRequired: boolean;
   /** Whose certificates are believed: a file, or what lies beside the credentials of these names. */
-  readonly authorities:
+  readonly trustedCas:
     | { readonly file: string }
     | { readonly name: string; readonly others?: readonly string[] | undefined };
   readonly crlFile?: string | undefined;

@@ -28,7 +28,7 @@ import * as streams from "../../os/files/standard-stream.ts";
 import { syslogWriter } from "../../os/files/syslog.ts";
 import { systemClock, systemTimers } from "../../os/sys/clock.ts";
 import { AgentLogs } from "./agent-logs.ts";
-import { type AdminSource, answerAdmin } from "./routes.ts";
+import { type AdminSource, handleAdminRequest } from "./routes.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-logs-`);
 afterAll(() => rmSync(directory, { recursive: true }));
@@ -54,32 +54,38 @@ test.each([
   ["a provider without `rotation`", 50, 3, provider("")],
   ["a provider with `rotation`", 2, 5, provider("rotation: { maxMegabytes: 2, maxFiles: 5 }")],
   ["a provider with `maxMegabytes: 0`", 51, 0, provider("rotation: { maxMegabytes: 0 }")],
-])("%s, filled to %d MiB again and again, keeps %d rotated files", async (_, mib, kept, spec) => {
-  const { server } = compileDocuments(`apiVersion: ironmesh.dev/v1
+])(
+  "%s, filled to %d MiB again and again, keeps %d rotated files",
+  async (_, mib, rotated, spec) => {
+    const { server } = compileDocuments(`apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }
 spec: { ${spec} }`);
-  const to = server.workloads[0]?.telemetry?.accessLogs?.server[0]?.to;
-  if (to?.is !== "file") throw new Error("the log goes to no file");
-  const logDir = mkdtempSync(`${tmpdir()}/ironmesh-rotation-`);
-  using _removal = { [Symbol.dispose]: () => rmSync(logDir, { recursive: true }) };
-  const clock = new VirtualClock();
-  const logs = new AgentLogs({ logLevel: "error", logDir }, { clock, timers: clock, onLevel() {} });
-  const bytes = mib * 2 ** 20;
-  writeFileSync(`${logDir}/a.log`, "");
-  for (let i = 0; i <= kept; i++) {
-    // A sparse file, with room for the first line only.
-    truncateSync(`${logDir}/a.log`, bytes - 2);
-    logs.writeAccess("a\nb\n", 0, to);
-    await logs.flush();
-  }
-  const names = readdirSync(logDir).sort();
-  const sizes = names.map((name) => statSync(`${logDir}/${name}`).size);
-  expect(sizes).toEqual(kept === 0 ? [bytes + 2] : [2, ...Array(kept).fill(bytes)]);
-});
+    const to = server.workloads[0]?.telemetry?.accessLogs?.server[0]?.to;
+    if (to?.is !== "file") throw new Error("the log goes to no file");
+    const logDir = mkdtempSync(`${tmpdir()}/ironmesh-rotation-`);
+    using _removal = { [Symbol.dispose]: () => rmSync(logDir, { recursive: true }) };
+    const clock = new VirtualClock();
+    const logs = new AgentLogs(
+      { logLevel: "error", logDir },
+      { clock, timers: clock, onLevel() {} },
+    );
+    const bytes = mib * 2 ** 20;
+    writeFileSync(`${logDir}/a.log`, "");
+    for (let i = 0; i <= rotated; i++) {
+      // A sparse file, with room for the first line only.
+      truncateSync(`${logDir}/a.log`, bytes - 2);
+      logs.writeAccess("a\nb\n", 0, to);
+      await logs.flush();
+    }
+    const names = readdirSync(logDir).sort();
+    const sizes = names.map((name) => statSync(`${logDir}/${name}`).size);
+    expect(sizes).toEqual(rotated === 0 ? [bytes + 2] : [2, ...Array(rotated).fill(bytes)]);
+  },
+);
 
 /** The log of an agent with this command line. Its lines go to `written` in place of standard error. */
-function ownLog(...words: string[]) {
+function ownLog(...args: string[]) {
   const written: string[] = [];
   using _stderr = spyOn(streams, "standardStream").mockReturnValue({
     write: (lines) => void written.push(lines),
@@ -87,14 +93,14 @@ function ownLog(...words: string[]) {
   const clock = new VirtualClock();
   const announced: string[] = [];
   const onLevel = () => void announced.push(logs.log.level);
-  const logs: AgentLogs = new AgentLogs(parseAgentOptions(words), {
+  const logs: AgentLogs = new AgentLogs(parseAgentOptions(args), {
     clock,
     timers: clock,
     onLevel,
   });
   const source: Partial<AdminSource> = { setLogLevel: (...change) => logs.setLevel(...change) };
   const put = (query: string) =>
-    answerAdmin(source as AdminSource, "PUT", `/log-level?${query}`).status;
+    handleAdminRequest(source as AdminSource, "PUT", `/log-level?${query}`).status;
   const writesDebug = (): boolean => {
     logs.log.debug("probe");
     return written.splice(0).join().includes('"level":"debug","message":"probe"');
@@ -142,7 +148,7 @@ test("a link in the log directory leads no line into another file, and the loss 
   for (const name of ["soft.log", "hard.log"])
     logs.writeAccess("a\nb\n", 0, { is: "file", name, maxBytes: 0, maxFiles: 1 });
   await logs.flush();
-  expect([read("key"), logs.troubles.length]).toEqual(["secret", 2]);
+  expect([read("key"), logs.warnings.length]).toEqual(["secret", 2]);
   expect(renderPrometheus(logs.series)).toContain(
     `ironmesh_log_lines_dropped_total{output="${directory}/hard.log"} 2`,
   );
@@ -153,7 +159,7 @@ test("a stalled destination costs a bounded queue and counted lines, and recover
   const stall = Promise.withResolvers<void>();
   const events: unknown[] = [];
   const queue = new LineQueue(
-    { charsMax: 4, gatherMs: 0 },
+    { charsMax: 4, batchDelayMs: 0 },
     {
       writer: { write: (lines) => (events.push(lines) === 1 ? stall.promise : undefined) },
       timers: clock,
@@ -187,9 +193,9 @@ if $programname == "ironmesh" then action(type="omfile" file="${directory}/syslo
     const lines = ['{"path":"/é"}', `12 <0>1 ${"x".repeat(3_990)}`];
     const text = `${lines.join("\n")}\n`;
     logs.writeAccess(text, 0, { is: "syslog", address: `tcp://127.0.0.1:${port}`, facility: 19 });
-    await eventually("the refused connection", () => logs.troubles.length === 1);
-    const words = ["-n", "-f", `${directory}/rsyslog.conf`, "-i", `${directory}/pid`];
-    const rsyslog = spawn("/usr/sbin/rsyslogd", words, { stdio: "ignore" });
+    await eventually("the refused connection", () => logs.warnings.length === 1);
+    const args = ["-n", "-f", `${directory}/rsyslog.conf`, "-i", `${directory}/pid`];
+    const rsyslog = spawn("/usr/sbin/rsyslogd", args, { stdio: "ignore" });
     try {
       const seen = () => read("syslog").replaceAll("  ", " ").split("\n").slice(0, -1);
       await eventually("lines by TCP", () => seen().length === 2, 30_000);
@@ -203,7 +209,7 @@ if $programname == "ironmesh" then action(type="omfile" file="${directory}/syslo
           )
           .sort(),
       );
-      expect(logs.troubles).toEqual([]);
+      expect(logs.warnings).toEqual([]);
     } finally {
       rsyslog.kill();
       await once(rsyslog, "exit");
@@ -232,9 +238,9 @@ fullTierTest()("a syslog port that refuses datagrams is reported, and ends nothi
   const deps = { clock: systemClock(), timers: systemTimers(), onLevel() {} };
   const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
   const to = { is: "syslog", address: `udp://127.0.0.1:${await freePort()}`, facility: 1 } as const;
-  const trouble = await eventually("the refusal", () => {
+  const warning = await eventually("the refusal", () => {
     logs.writeAccess("a\nb\n", 0, to);
-    return logs.troubles[0];
+    return logs.warnings[0];
   });
-  expect(trouble.found).toContain("ECONNREFUSED");
+  expect(warning.found).toContain("ECONNREFUSED");
 });

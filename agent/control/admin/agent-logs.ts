@@ -1,8 +1,8 @@
 // Everything that the main thread writes: the agent's own log, and the data threads' access lines. No write blocks this thread.
 
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
-import { Budgets } from "../../base/keyed-rate-limiter.ts";
+import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import { LineLog, type LineWriter, type LogFields, type LogLevel } from "../../base/log.ts";
 import { LineQueue } from "../../observe/logs/line-queue.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
@@ -23,12 +23,12 @@ export interface AgentLogsDeps {
 
 /** Of each destination. */
 const QUEUE_CHARS_MAX = 4_194_304;
-const GATHER_MS = 100;
+const BATCH_DELAY_MS = 100;
 /** A destination is closed after one to two of these without a line. */
 const IDLE_MS = 300_000;
 const FLUSH_WITHIN_MS = 1_000;
 /** Of one destination. A dead UDP port, or a reader that is a little too slow, fails and recovers every second. */
-const WARNINGS = { burst: 6, regainMs: 30_000 };
+const WARNINGS = { burst: 6, refillMs: 30_000 };
 const STDOUT: LogDestination = { is: "stdout" };
 
 interface Sink {
@@ -82,7 +82,7 @@ export class AgentLogs {
     return this.#dropped === undefined ? [] : [this.#dropped];
   }
 
-  get troubles(): Trouble[] {
+  get warnings(): AgentWarning[] {
     return [...this.#sinks.values()]
       .filter(({ queue }) => queue.failure !== undefined)
       .map(({ name, queue }) => ({
@@ -95,34 +95,34 @@ export class AgentLogs {
   async flush(): Promise<void> {
     const queues = [...[...this.#sinks.values()].map(({ queue }) => queue), this.#own];
     const { promise, resolve } = Promise.withResolvers<void>();
-    const late = this.#deps.timers.after(FLUSH_WITHIN_MS, resolve);
+    const timeout = this.#deps.timers.after(FLUSH_WITHIN_MS, resolve);
     await Promise.race([Promise.all(queues.map((queue) => queue.flush())), promise]);
-    late.cancel();
+    timeout.cancel();
   }
 
   #open(key: string, to: LogDestination): Sink {
     const { logDir } = this.#config;
     const name =
       to.is === "file" ? `${logDir}/${to.name}` : to.is === "syslog" ? to.address : to.is;
-    const queue = this.#queue(name, writerOf(to, name), to.is === "stdout" ? 0 : GATHER_MS);
+    const queue = this.#queue(name, writerOf(to, name), to.is === "stdout" ? 0 : BATCH_DELAY_MS);
     const sink = { name, queue, isUsed: true };
-    const look = (): void => {
-      if (sink.isUsed) this.#deps.timers.after(IDLE_MS, look);
+    const closeIfIdle = (): void => {
+      if (sink.isUsed) this.#deps.timers.after(IDLE_MS, closeIfIdle);
       else if (this.#sinks.delete(key)) queue.close();
       sink.isUsed = false;
     };
     this.#sinks.set(key, sink);
-    if (to.is !== "stdout") look();
+    if (to.is !== "stdout") closeIfIdle();
     return sink;
   }
 
-  #queue(output: string, writer: LineWriter, gatherMs: number): LineQueue {
-    const budget = new Budgets(WARNINGS, this.#deps.clock);
+  #queue(output: string, writer: LineWriter, batchDelayMs: number): LineQueue {
+    const limiter = new KeyedRateLimiter(WARNINGS, this.#deps.clock);
     const warn = (message: string, fields: LogFields): void => {
-      if (budget.take(output) === 0) this.log.warn(message, { output, ...fields });
+      if (limiter.take(output) === 0) this.log.warn(message, { output, ...fields });
     };
     return new LineQueue(
-      { charsMax: QUEUE_CHARS_MAX, gatherMs },
+      { charsMax: QUEUE_CHARS_MAX, batchDelayMs },
       {
         writer,
         timers: this.#deps.timers,

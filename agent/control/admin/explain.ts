@@ -1,32 +1,32 @@
 // Answers for decisions of this host: on its admin socket, and to its config server. What it explains with is loaded when somebody asks.
-import { type DecisionAnswer, tagOf } from "../../api/session/decisions.ts";
+import { type DecisionResponse, tagOf } from "../../api/session/decisions.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Recorded } from "../../policy/explain/explain-decision.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-export interface ExplainDeskDeps {
+export interface ExplainHandlerDeps {
   /** From the data threads; undefined: none knows it. */
   find(id: string): Promise<Recorded | undefined>;
   snapshot(): Snapshot | undefined;
 }
 
-const GONE =
+const UNKNOWN_DECISION =
   "this agent does not know that decision: it keeps the last few hundred kinds of refusals, and none over a restart; let the call be refused again and explain the new id";
 
-export class ExplainDesk {
-  readonly #deps: ExplainDeskDeps;
+export class ExplainHandler {
+  readonly #deps: ExplainHandlerDeps;
 
-  constructor(deps: ExplainDeskDeps) {
+  constructor(deps: ExplainHandlerDeps) {
     this.#deps = deps;
   }
 
   /** The error is one sentence with what to do. */
-  async explain(id: string): Promise<Result<DecisionAnswer, string>> {
+  async explain(id: string): Promise<Result<DecisionResponse, string>> {
     if (tagOf(id) === undefined)
       return err("that is no decision id: it stands in x-ironmesh-decision, and in the log");
     const recorded = await this.#deps.find(id);
     const snapshot = this.#deps.snapshot();
-    if (recorded === undefined || snapshot === undefined) return err(GONE);
+    if (recorded === undefined || snapshot === undefined) return err(UNKNOWN_DECISION);
     const { explainDecision } = await import("../../policy/explain/explain-decision.ts");
     return ok(explainDecision(recorded, snapshot));
   }

@@ -7,24 +7,24 @@ import { setGroupOfFile } from "../../os/files/file-group.ts";
 import { gidOf } from "../../os/host/host-facts.ts";
 import { isListenerOf } from "../../os/host/listeners-of.ts";
 import { CannotListen } from "../../os/loop/listen-error.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import { closeListener, listenLocally, listenOn } from "../../os/tcp/listening-socket.ts";
-import type { Answerer, LocalServer } from "../../os/tcp/local-http.ts";
+import type { LocalHandler, LocalServer } from "../../os/tcp/local-http.ts";
 import type { BuildSwitch } from "../upgrade/build-switch.ts";
-import type { ExplainDesk } from "./explain.ts";
+import type { ExplainHandler } from "./explain.ts";
 import type { MetricsExport } from "./metrics-export.ts";
 import {
   type AdminSource,
-  answerAdmin,
-  answerMetrics,
-  decisionAnswer,
-  decisionIn,
+  decisionIdIn,
+  decisionResponse,
+  handleAdminRequest,
+  handleMetricsRequest,
   isRollback,
   isUpgrade,
-  upgradeAnswer,
+  upgradeResponse,
 } from "./routes.ts";
 
-export interface WindowsConfig {
+export interface AdminListenersConfig {
   readonly adminSocket: string;
   /** Group that may use the admin socket; undefined: the agent's own. */
   readonly adminGroup: string | undefined;
@@ -36,13 +36,13 @@ const RETRY_MS = 5_000;
 
 type Name = "metrics" | "admin";
 const NAMES: readonly string[] = ["metrics", "admin"] satisfies readonly Name[];
-export const isWindow = ({ name }: KeptDescriptor): boolean => NAMES.includes(name);
+export const isAdminListener = ({ name }: NamedDescriptor): boolean => NAMES.includes(name);
 
-export class Windows {
-  readonly #config: WindowsConfig;
+export class AdminListeners {
+  readonly #config: AdminListenersConfig;
   readonly #source: AdminSource;
   readonly #builds: BuildSwitch;
-  readonly #desk: ExplainDesk;
+  readonly #explainHandler: ExplainHandler;
   readonly #deps: {
     readonly log: Log;
     readonly timers: Timers;
@@ -54,11 +54,11 @@ export class Windows {
   readonly #servers = new Map<Name, LocalServer>();
 
   constructor(
-    config: WindowsConfig,
+    config: AdminListenersConfig,
     deps: {
       readonly source: AdminSource;
       readonly builds: BuildSwitch;
-      readonly desk: ExplainDesk;
+      readonly explainHandler: ExplainHandler;
       readonly metrics: Pick<MetricsExport, "tls">;
       readonly log: Log;
       readonly timers: Timers;
@@ -68,24 +68,24 @@ export class Windows {
     this.#config = config;
     this.#source = deps.source;
     this.#builds = deps.builds;
-    this.#desk = deps.desk;
+    this.#explainHandler = deps.explainHandler;
   }
 
   /** The port before the socket: a second agent ends here, before it takes connections of the first (agents of one user may share the
    *  data threads' ports) or its socket. `handed`: a predecessor's, used where they are there. */
-  open(handed: readonly KeptDescriptor[] = []): void {
+  open(inherited: readonly NamedDescriptor[] = []): void {
     const { adminGroup, adminSocket } = this.#config;
-    const fdOf = (name: Name) => handed.find((socket) => socket.name === name)?.fd;
+    const fdOf = (name: Name) => inherited.find((socket) => socket.name === name)?.fd;
     const metrics = fdOf("metrics");
     if (metrics === undefined) this.#listenForMetrics();
     else this.#listening.set("metrics", metrics);
     const admin = fdOf("admin");
     this.#listening.set("admin", admin ?? listenLocally(adminSocket));
-    if (adminGroup !== undefined || admin !== undefined) this.#admitGroup();
+    if (adminGroup !== undefined || admin !== undefined) this.#setSocketGroup();
   }
 
   /** A predecessor's socket may still admit the group of its options. A missing group costs operators the socket, never the host its traffic. */
-  #admitGroup(): void {
+  #setSocketGroup(): void {
     const { adminGroup, adminSocket } = this.#config;
     const id = adminGroup === undefined ? process.getgid?.() : gidOf(adminGroup);
     const set = id === undefined ? err("not in /etc/group") : setGroupOfFile(adminSocket, id);
@@ -99,11 +99,11 @@ export class Windows {
     const { metricsAddress, metricsPort } = this.#config;
     try {
       this.#listening.set("metrics", listenOn(metricsAddress, metricsPort));
-      if (tries > 0) void this.answer();
+      if (tries > 0) void this.serve();
     } catch (error) {
       if (tries === 0) {
-        const isTaken = error instanceof CannotListen && error.code === "EADDRINUSE";
-        if (!isTaken || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
+        const isInUse = error instanceof CannotListen && error.code === "EADDRINUSE";
+        if (!isInUse || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
         this.#deps.log.error("no metrics port for now", { reason: error.message });
       }
       this.#retry = this.#deps.timers.after(RETRY_MS, () => this.#listenForMetrics(tries + 1));
@@ -111,29 +111,29 @@ export class Windows {
   }
 
   /** Loads an HTTP server: not before traffic flows. */
-  async answer(): Promise<void> {
+  async serve(): Promise<void> {
     const tls = await this.#deps.metrics.tls();
-    const answerers: { readonly [name in Name]: Answerer } = {
+    const handlers: { readonly [name in Name]: LocalHandler } = {
       metrics: (method, target, socket) =>
-        tls?.refusal(socket, target) ?? answerMetrics(this.#source, method, target),
+        tls?.authorize(socket, target) ?? handleMetricsRequest(this.#source, method, target),
       admin: async (method, target) => {
-        if (isUpgrade(method, target)) return upgradeAnswer(await this.#builds.upgrade());
-        if (isRollback(method, target)) return upgradeAnswer(await this.#builds.rollBack());
-        const decision = decisionIn(method, target);
+        if (isUpgrade(method, target)) return upgradeResponse(await this.#builds.upgrade());
+        if (isRollback(method, target)) return upgradeResponse(await this.#builds.rollBack());
+        const decision = decisionIdIn(method, target);
         return decision === undefined
-          ? answerAdmin(this.#source, method, target)
-          : decisionAnswer(await this.#desk.explain(decision));
+          ? handleAdminRequest(this.#source, method, target)
+          : decisionResponse(await this.#explainHandler.explain(decision));
       },
     };
     const { serveLocally } = await import("../../os/tcp/local-http.ts");
     for (const [name, fd] of [...this.#listening]) {
       const makeListener = name === "metrics" ? tls?.makeListener : undefined;
-      this.#servers.set(name, serveLocally(fd, answerers[name], makeListener));
+      this.#servers.set(name, serveLocally(fd, handlers[name], makeListener));
       this.#listening.delete(name);
     }
   }
 
-  get sockets(): readonly KeptDescriptor[] {
+  get sockets(): readonly NamedDescriptor[] {
     return [
       ...this.#listening,
       ...[...this.#servers].map(([name, { fd }]) => [name, fd] as const),
@@ -141,7 +141,7 @@ export class Windows {
   }
 
   /** Asks no more; a successor has the sockets. */
-  giveAway(): void {
+  handOver(): void {
     this.#retry?.cancel();
     for (const server of this.#servers.values()) server.close();
     for (const fd of this.#listening.values()) closeListener(fd);
@@ -152,7 +152,7 @@ export class Windows {
   /** For good, unless they were given away. */
   close(): void {
     if (this.#servers.size + this.#listening.size === 0) return;
-    this.giveAway();
+    this.handOver();
     rmSync(this.#config.adminSocket, { force: true });
   }
 }

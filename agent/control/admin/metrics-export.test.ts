@@ -54,7 +54,7 @@ function agent(cells = 8_192) {
   );
   const table: SeriesTable = new SeriesTable({ cells }, (one): void => {
     view.series.push(one);
-    metrics.noteSeries(one);
+    metrics.onSeries(one);
   });
   const view = {
     ...{ memory: table.memory, series: [] as SeriesAnnouncement[] },
@@ -78,7 +78,7 @@ function agent(cells = 8_192) {
   /** Returns the warnings of the compiler. The agent's one workload is default/client. */
   const declare = async (documents: string) => {
     const { client, problems } = compileDocuments(providerDocuments() + documents);
-    await metrics.follow(client);
+    await metrics.update(client);
     return problems.map(({ reason }) => reason);
   };
   const pass = async (ms: number) => {
@@ -89,7 +89,7 @@ function agent(cells = 8_192) {
   };
   /** Lets an hour pass, as if a table were half full. */
   const sweep = async (meanwhile = () => {}) => {
-    metrics.noteSeries({
+    metrics.onSeries({
       index: 2 ** 17,
       name: "",
       type: "counter",
@@ -125,7 +125,7 @@ test("a full table folds callers, keeps service and status, loses no count, and 
   expect(text).toContain('ironmesh_mesh_refused_total{reason="expired"} 1\n');
   expect(text).toContain("\nironmesh_series_overflow 1\n");
   expect(warnings).toEqual([expect.stringContaining("table of metric series is full")]);
-  expect(metrics.troubles[0]?.next).toContain("meshctl upgrade");
+  expect(metrics.warnings[0]?.next).toContain("meshctl upgrade");
   const { edges, omitted } = new EdgeSummary().take(tables);
   expect(edges.length + omitted).toBe(502);
   expect(edges.filter(({ source }) => source.workload === "unknown")).toEqual([]);
@@ -247,17 +247,17 @@ test("an export that throws does not end the later ones", async () => {
 
 test("idle series make room for new ones, and an old counter never writes into their cells", async () => {
   const { table, tables, metrics, call, scrape, sweep } = agent();
-  const held = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
-  held.add(7);
+  const oldCounter = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
+  oldCounter.add(7);
   table.counter("ironmesh_bugs_total").add();
   for (let i = 0; i < 120; i++) call(`old-${i}`, "web");
   const graph = new EdgeSummary();
   graph.take(tables);
-  expect(metrics.troubles[0]).toBeDefined();
+  expect(metrics.warnings[0]).toBeDefined();
   await sweep();
-  expect(metrics.troubles[0]).toBeUndefined();
+  expect(metrics.warnings[0]).toBeUndefined();
   for (let i = 0; i < 90; i++) call(`new-${i}`, "web");
-  held.add(2);
+  oldCounter.add(2);
   const text = await scrape();
   expect(text).not.toMatch(/old-|overflow="true"/);
   expect(sumOf(text, "istio_requests_total")).toBe(90);

@@ -1,5 +1,5 @@
 // How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
-import type { AgentStatus, Trouble } from "../../api/session/admin.ts";
+import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { AgentFacts } from "../../observe/metrics/agent-metrics.ts";
@@ -40,7 +40,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
   readonly log: Log;
 }
 
-const OVERFLOW: Trouble = {
+const OVERFLOW: AgentWarning = {
   found: 'the table of metric series is full: new series lose labels and get overflow="true"',
   next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
 };
@@ -103,12 +103,12 @@ export class MetricsExport {
     return [...summed, ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : [])];
   }
 
-  follow(snapshot: Snapshot): Promise<void> {
-    this.#rules.follow(snapshot);
-    return this.#followTargets();
+  update(snapshot: Snapshot): Promise<void> {
+    this.#rules.update(snapshot);
+    return this.#updateTargets();
   }
 
-  async #followTargets(): Promise<void> {
+  async #updateTargets(): Promise<void> {
     if (this.#pusher === undefined && this.#rules.targets.length > 0) {
       const { MetricsPusher } = await import("./metrics-pusher.ts");
       const { PROCESS_START_MS: startMs } = await import(
@@ -119,7 +119,7 @@ export class MetricsExport {
         deps.encode(await this.#families(collector), { startMs, nowMs: deps.clock.wallMs() });
       this.#pusher ??= new MetricsPusher({ ...deps, items });
     }
-    this.#pusher?.follow(this.#isStopped ? [] : this.#rules.targets);
+    this.#pusher?.update(this.#isStopped ? [] : this.#rules.targets);
   }
 
   #facts(): AgentFacts {
@@ -139,16 +139,16 @@ export class MetricsExport {
     const { MetricsTls } = await import("./metrics-tls.ts");
     this.#tls ??= new MetricsTls(this.#config, this.#deps);
     await this.#tls.load();
-    await this.#followKeys();
+    await this.#applyKeys();
     return this.#tls;
   }
 
   useKeys(keys: ThreadKeys): void {
     this.#keys = keys;
-    void this.#followKeys();
+    void this.#applyKeys();
   }
 
-  async #followKeys(): Promise<void> {
+  async #applyKeys(): Promise<void> {
     const wanted = this.#config.outputCerts;
     if (wanted !== undefined) {
       const { OutputCerts } = await import("../identity/output-certs.ts");
@@ -188,7 +188,7 @@ export class MetricsExport {
   }
 
   /** Starts the sweeps of idle series, and logs the first series that did not fit. */
-  noteSeries({ name, labels, index }: SeriesAnnouncement): void {
+  onSeries({ name, labels, index }: SeriesAnnouncement): void {
     if (index >= SWEEP_FROM_CELLS && this.#sweep === undefined) this.#sweepAfter(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
@@ -196,25 +196,25 @@ export class MetricsExport {
     this.#deps.log.warn(OVERFLOW.found, { metric: name, service, next: OVERFLOW.next });
   }
 
-  get troubles(): readonly (Trouble | undefined)[] {
+  get warnings(): readonly (AgentWarning | undefined)[] {
     return [
       this.#hasOverflowed ? OVERFLOW : undefined,
-      this.#tls?.trouble,
-      this.#outputCerts?.trouble,
+      this.#tls?.warning,
+      this.#outputCerts?.warning,
     ];
   }
 
   /** The agent ends, or a successor takes over its files. */
   stop(): void {
     this.#isStopped = true;
-    this.#pusher?.follow([]);
+    this.#pusher?.update([]);
     this.#tls?.stop();
     this.#outputCerts?.stop();
   }
 
   resume(): void {
     this.#isStopped = false;
-    void this.#followTargets();
-    void this.#followKeys();
+    void this.#updateTargets();
+    void this.#applyKeys();
   }
 }

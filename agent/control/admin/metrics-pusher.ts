@@ -35,7 +35,7 @@ export class MetricsPusher {
   }
 
   /** Without targets it has no timer. */
-  follow(targets: readonly MetricsTarget[]): void {
+  update(targets: readonly MetricsTarget[]): void {
     const before = this.#runs;
     this.#runs = new Map();
     for (const target of targets) {

@@ -4,14 +4,14 @@ import { connect as connectPlain } from "node:net";
 import { connect } from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { type TestLeaf, testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { type TestLeaf, testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { listenOn } from "../../os/tcp/listening-socket.ts";
 import { serveLocally } from "../../os/tcp/local-http.ts";
 import { MetricsTls } from "./metrics-tls.ts";
 
 const idOf = (account: string) => [`spiffe://cluster.local/ns/monitoring/sa/${account}`];
-const root = await testAuthority();
+const root = await testCa();
 const timers = new VirtualClock();
 let aheadMs = 0;
 const tls = new MetricsTls(
@@ -28,7 +28,7 @@ const port = await freePort();
 const server = serveLocally(
   listenOn("127.0.0.1", port),
   (_method, target, socket) =>
-    tls.refusal(socket, target) ?? { status: 200, contentType: "text/plain", body: "" },
+    tls.authorize(socket, target) ?? { status: 200, contentType: "text/plain", body: "" },
   tls.makeListener,
 );
 afterAll(() => {
@@ -57,16 +57,16 @@ test("only a valid certificate of the mesh for a named account reads metrics", a
     undefined,
     await testLeaf(root, idOf("other")),
     await testLeaf(root, idOf("prometheus"), -60_000),
-    await testLeaf(await testAuthority(), idOf("prometheus")),
+    await testLeaf(await testCa(), idOf("prometheus")),
   ])
     expect(await client(leaf)()).toMatch(/^(?:403|closed)$/);
 });
 
 test("a kept connection ends when its certificate has expired", async () => {
-  const ask = client(await testLeaf(root, idOf("prometheus")));
-  expect(await ask()).toBe("200");
+  const request = client(await testLeaf(root, idOf("prometheus")));
+  expect(await request()).toBe("200");
   aheadMs = 7_200_000;
-  const status = await ask();
+  const status = await request();
   aheadMs = 0;
   expect(status).toBe("closed");
 });

@@ -5,24 +5,24 @@ import type { Socket } from "node:net";
 import { join } from "node:path";
 import { createSecureContext, createServer, type Server, TLSSocket } from "node:tls";
 import { accountOf } from "../../api/schema/spiffe.ts";
-import { ADMIN_PATHS, type Trouble } from "../../api/session/admin.ts";
+import { ADMIN_PATHS, type AgentWarning } from "../../api/session/admin.ts";
 import {
   type CertificateRequest,
   type CertificateResponse,
   METRICS_SERVER_NAME,
 } from "../../api/session/session.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
-import { Crowd } from "../../base/fair-set.ts";
+import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
-import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
 import type { MakeListener } from "../../os/tcp/local-http.ts";
 import type { ServerClient } from "../client/server-client.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
 import { PkiCertificateMaker } from "../identity/csr.ts";
 import { RetriedTask } from "../identity/retried-task.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
-import type { AdminAnswer } from "./routes.ts";
+import type { AdminResponse } from "./routes.ts";
 
 const FILE = "metrics-certificate.json";
 const FILE_BYTES_MAX = 65_536;
@@ -45,7 +45,7 @@ interface Deps {
   readonly log: Log;
 }
 
-interface Held extends OwnCertificate {
+interface MetricsCertificate extends OwnCertificate {
   /** The host's certificate at the time when this one was issued. */
   readonly hostLeaf: string | undefined;
 }
@@ -55,27 +55,27 @@ export class MetricsTls {
   readonly #deps: Deps;
   readonly #renewal: RetriedTask;
   #keys: ThreadKeys | undefined;
-  #held: Held | undefined;
+  #certificate: MetricsCertificate | undefined;
   #server: Server | undefined;
 
   constructor(config: Config, deps: Deps) {
     this.#config = config;
     this.#deps = deps;
-    const words = {
+    const warning = {
       found: "cannot get a certificate for the metrics port",
       next: "check the connection to the config server, and upgrade it if it is older than this agent",
     };
-    this.#renewal = new RetriedTask(words, () => this.#renew(), deps);
+    this.#renewal = new RetriedTask(warning, () => this.#renew(), deps);
   }
 
   /** Reads the stored certificate. A damaged file counts as none. */
   async load(): Promise<void> {
     try {
-      const text = await readIfThere(join(this.#config.stateDir, FILE), FILE_BYTES_MAX);
+      const text = await readIfExists(join(this.#config.stateDir, FILE), FILE_BYTES_MAX);
       if (text === undefined) return;
-      const held = JSON.parse(text) as Held;
-      createSecureContext(this.#options(held));
-      this.#held ??= held;
+      const stored = JSON.parse(text) as MetricsCertificate;
+      createSecureContext(this.#options(stored));
+      this.#certificate ??= stored;
     } catch (cause) {
       this.#deps.log.warn("ignoring the stored certificate of the metrics port", {
         reason: String(cause),
@@ -93,7 +93,7 @@ export class MetricsTls {
     const [own] = this.#keys?.identities ?? [];
     if (own === undefined) throw new Error("the host has no certificate");
     const [hostLeaf] = own.certificates;
-    if (this.#held?.hostLeaf === hostLeaf) return;
+    if (this.#certificate?.hostLeaf === hostLeaf) return;
     const control = this.#deps.control();
     if (control === undefined) throw new Error("the agent has just started");
     const { identity } = own;
@@ -102,10 +102,12 @@ export class MetricsTls {
     });
     const { csrPem, keyPem } = await maker.createCsr(identity);
     const request: CertificateRequest = { csrs: [csrPem], isForMetrics: true };
-    const answer = await control.client.post("/v1/certificates", request);
-    if (!answer.ok)
-      throw new Error(answer.error.is === "refused" ? answer.error.message : answer.error.reason);
-    const { certificates = [] } = (answer.value as CertificateResponse).issued[0] ?? {};
+    const response = await control.client.post("/v1/certificates", request);
+    if (!response.ok)
+      throw new Error(
+        response.error.is === "refused" ? response.error.message : response.error.reason,
+      );
+    const { certificates = [] } = (response.value as CertificateResponse).issued[0] ?? {};
     const checked = await maker.check(
       { identity, keyPem },
       certificates,
@@ -114,13 +116,13 @@ export class MetricsTls {
     if (!checked.ok) throw new Error(checked.error);
     if (new X509Certificate(certificates[0] ?? "").checkHost(METRICS_SERVER_NAME) === undefined)
       throw new Error(`the certificate lacks the name ${METRICS_SERVER_NAME}`);
-    this.#held = { certificates, keyPem, hostLeaf };
+    this.#certificate = { certificates, keyPem, hostLeaf };
     this.#server?.setSecureContext(this.#options());
-    await writeDurably(join(this.#config.stateDir, FILE), JSON.stringify(this.#held));
+    await writeDurably(join(this.#config.stateDir, FILE), JSON.stringify(this.#certificate));
   }
 
   /** Until the port has its own certificate, the host's serves health checks. */
-  #options(own: OwnCertificate | undefined = this.#held ?? this.#keys?.identities[0]) {
+  #options(own: OwnCertificate | undefined = this.#certificate ?? this.#keys?.identities[0]) {
     return {
       ...(own === undefined ? {} : { cert: own.certificates.join(""), key: own.keyPem }),
       ca: [...(this.#keys?.trustBundle ?? [])],
@@ -133,7 +135,7 @@ export class MetricsTls {
   }
 
   readonly makeListener: MakeListener = (accept) => {
-    const handshakes = new Crowd<Socket>(HANDSHAKES_MAX);
+    const handshakes = new FairSet<Socket>(HANDSHAKES_MAX);
     const ends = new WeakMap<Socket, () => void>();
     const server = createServer(
       { ...this.#options(), handshakeTimeout: HANDSHAKE_MS },
@@ -146,9 +148,9 @@ export class MetricsTls {
     server.on("connection", (socket: Socket) => {
       if (!(socket instanceof TLSSocket)) return;
       const caller = networkOf(socket.remoteAddress ?? "");
-      const room = handshakes.makeRoom(caller, () => true);
-      if (room === "none") return void socket.destroy();
-      if (typeof room === "object") room.ends.destroy();
+      const admission = handshakes.admit(caller, () => true);
+      if (admission === "none") return void socket.destroy();
+      if (typeof admission === "object") admission.evict.destroy();
       handshakes.add(caller, socket);
       const deadline = this.#deps.timers.after(HANDSHAKE_MS, () => socket.destroy());
       const end = (): void => {
@@ -164,11 +166,12 @@ export class MetricsTls {
   };
 
   /** Undefined: the request may be answered. */
-  refusal(socket: Socket, target: string): AdminAnswer | undefined {
+  authorize(socket: Socket, target: string): AdminResponse | undefined {
     if (target === ADMIN_PATHS.ready) return undefined;
     // Deno reports every resumed session as authorized.
-    const isProven = socket instanceof TLSSocket && socket.authorized && !socket.isSessionReused();
-    const certificate = isProven ? socket.getPeerX509Certificate() : undefined;
+    const isVerified =
+      socket instanceof TLSSocket && socket.authorized && !socket.isSessionReused();
+    const certificate = isVerified ? socket.getPeerX509Certificate() : undefined;
     const isValid = Date.parse(certificate?.validTo ?? "") > this.#deps.clock.wallMs();
     if (certificate !== undefined && !isValid) socket.destroy(); // the scraper reconnects with its renewed certificate
     const account = accountOf(uriIn(certificate?.subjectAltName ?? "") ?? "");
@@ -177,8 +180,8 @@ export class MetricsTls {
     return { status: 403, contentType: "text/plain", body };
   }
 
-  get trouble(): Trouble | undefined {
-    return this.#renewal.trouble;
+  get warning(): AgentWarning | undefined {
+    return this.#renewal.warning;
   }
 
   stop(): void {

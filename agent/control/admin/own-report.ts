@@ -18,7 +18,7 @@ export function ownReport(
     ...(problem === undefined ? [] : [problem]),
     ...missing,
     ...conflicts,
-    ...(status.troubles ?? []).map(({ found, next }) => `${found}; next: ${next}`),
+    ...(status.warnings ?? []).map(({ found, next }) => `${found}; next: ${next}`),
   ];
   return {
     uptimeSeconds: status.uptimeSeconds,

@@ -1,10 +1,10 @@
 // The agent's windows: the admin socket for people on the host, and the metrics port for Prometheus and health checks. Both are
 // answered by the main thread, which carries no traffic.
 
-import type { AgentCertificate, AgentStatus, LookedUpName } from "../../api/session/admin.ts";
+import type { AgentCertificate, AgentStatus, DnsNameStatus } from "../../api/session/admin.ts";
 import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "../../api/session/admin.ts";
-import type { DecisionAnswer } from "../../api/session/decisions.ts";
-import type { MembersAnswer } from "../../api/session/gossip.ts";
+import type { DecisionResponse } from "../../api/session/decisions.ts";
+import type { MembersResponse } from "../../api/session/gossip.ts";
 import { isLogLevel, type LogLevel } from "../../base/log.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import { PROMETHEUS_TEXT } from "../../observe/metrics/prometheus.ts";
@@ -14,10 +14,10 @@ export interface AdminSource {
   status(): AgentStatus;
   snapshot(): Snapshot | undefined;
   certificates(): readonly AgentCertificate[];
-  names(): readonly LookedUpName[];
-  members(): MembersAnswer;
+  names(): readonly DnsNameStatus[];
+  members(): MembersResponse;
   /** Prometheus text. `inSeconds`: request durations are in seconds instead of Istio's milliseconds. */
-  metrics(inSeconds: boolean): AdminAnswer["body"];
+  metrics(inSeconds: boolean): AdminResponse["body"];
   /** Serving its snapshot on every thread. */
   isReady(): boolean;
   setAccessLog(mode: AccessLogMode): void;
@@ -31,29 +31,33 @@ export interface AdminSource {
   ): "done" | "not_allowed" | "no_such_thread";
 }
 
-export interface AdminAnswer {
+export interface AdminResponse {
   readonly status: number;
   readonly contentType: string;
   readonly body: string | AsyncIterable<string>;
 }
 
-const json = (value: unknown): AdminAnswer => ({
+const json = (value: unknown): AdminResponse => ({
   status: 200,
   contentType: "application/json",
   body: `${JSON.stringify(value)}\n`,
 });
 const text = (
   status: number,
-  body: AdminAnswer["body"],
+  body: AdminResponse["body"],
   contentType = "text/plain",
-): AdminAnswer => ({
+): AdminResponse => ({
   status,
   contentType,
   body,
 });
 
 /** For the metrics port: nothing here tells configuration or changes anything. */
-export function answerMetrics(source: AdminSource, method: string, target: string): AdminAnswer {
+export function handleMetricsRequest(
+  source: AdminSource,
+  method: string,
+  target: string,
+): AdminResponse {
   if (method !== "GET" && method !== "HEAD") return text(405, "GET only\n");
   const path = URL.parse(target, "http://metrics")?.pathname;
   if (path === ADMIN_PATHS.metrics || path === ISTIO_METRICS_PATH)
@@ -73,30 +77,34 @@ export const isUpgrade = (method: string, target: string): boolean =>
 export const isRollback = (method: string, target: string): boolean =>
   method === "PUT" && target === ADMIN_PATHS.rollback;
 
-export const upgradeAnswer = (
+export const upgradeResponse = (
   outcome:
     | { readonly ok: true; readonly value: number }
     | { readonly ok: false; readonly error: string },
-): AdminAnswer => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
+): AdminResponse => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
 
 /** The id that is asked about; undefined: another question. */
-export const decisionIn = (method: string, target: string): string | undefined =>
+export const decisionIdIn = (method: string, target: string): string | undefined =>
   method === "GET" && target.startsWith(ADMIN_PATHS.decisions)
     ? target.slice(ADMIN_PATHS.decisions.length)
     : undefined;
 
-export const decisionAnswer = (
+export const decisionResponse = (
   found:
-    | { readonly ok: true; readonly value: DecisionAnswer }
+    | { readonly ok: true; readonly value: DecisionResponse }
     | { readonly ok: false; readonly error: string },
-): AdminAnswer => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
+): AdminResponse => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
 
 /** For the admin socket. */
-export function answerAdmin(source: AdminSource, method: string, target: string): AdminAnswer {
+export function handleAdminRequest(
+  source: AdminSource,
+  method: string,
+  target: string,
+): AdminResponse {
   // A target such as `//` is no URL, and what is thrown here would end the agent.
   const url = URL.parse(target, "http://admin");
   if (url === null) return text(400, "not a path\n");
-  if (method === "PUT") return answerChange(source, url);
+  if (method === "PUT") return handlePut(source, url);
   if (method !== "GET") return text(405, "GET only\n");
   if (url.pathname === ADMIN_PATHS.status) return json(source.status());
   if (url.pathname === ADMIN_PATHS.certificates) return json(source.certificates());
@@ -106,12 +114,12 @@ export function answerAdmin(source: AdminSource, method: string, target: string)
     const snapshot = source.snapshot();
     return snapshot === undefined ? text(503, "no snapshot yet\n") : json(snapshot);
   }
-  return answerMetrics(source, method, target);
+  return handleMetricsRequest(source, method, target);
 }
 
-function answerFault(source: AdminSource, words: URLSearchParams): AdminAnswer {
-  const kind = words.get("kind");
-  const thread = words.get("thread") ?? "";
+function handleFault(source: AdminSource, params: URLSearchParams): AdminResponse {
+  const kind = params.get("kind");
+  const thread = params.get("thread") ?? "";
   if ((kind !== "throw" && kind !== "stall" && kind !== "toil") || !/^[0-9]{1,3}$/.test(thread)) {
     return text(400, "it takes thread=N and kind=throw or kind=stall\n");
   }
@@ -124,8 +132,8 @@ function answerFault(source: AdminSource, words: URLSearchParams): AdminAnswer {
 
 const LEVEL_SECONDS_MAX = 86_400;
 
-function answerLogLevel(source: AdminSource, words: URLSearchParams): AdminAnswer {
-  const [level, seconds] = [words.get("level") ?? "", Number(words.get("seconds") ?? 600)];
+function handleLogLevel(source: AdminSource, params: URLSearchParams): AdminResponse {
+  const [level, seconds] = [params.get("level") ?? "", Number(params.get("seconds") ?? 600)];
   if (!isLogLevel(level)) return text(400, "level must be error, warn, info or debug\n");
   if (!(seconds >= 1 && seconds <= LEVEL_SECONDS_MAX))
     return text(400, `seconds must be from 1 to ${LEVEL_SECONDS_MAX}\n`);
@@ -133,10 +141,10 @@ function answerLogLevel(source: AdminSource, words: URLSearchParams): AdminAnswe
   return json({ level, seconds });
 }
 
-function answerChange(source: AdminSource, { pathname, searchParams }: URL): AdminAnswer {
+function handlePut(source: AdminSource, { pathname, searchParams }: URL): AdminResponse {
   if (pathname === ADMIN_PATHS.renew) return json({ asked: source.renew() });
-  if (pathname === ADMIN_PATHS.fault) return answerFault(source, searchParams);
-  if (pathname === ADMIN_PATHS.logLevel) return answerLogLevel(source, searchParams);
+  if (pathname === ADMIN_PATHS.fault) return handleFault(source, searchParams);
+  if (pathname === ADMIN_PATHS.logLevel) return handleLogLevel(source, searchParams);
   if (pathname !== ADMIN_PATHS.accessLog) return text(405, "GET only\n");
   const mode = searchParams.get("mode");
   if (mode !== "off" && mode !== "on" && mode !== "errors") {

@@ -2,38 +2,41 @@
 // thread and only while every data thread's loop has turned since the last time: an agent that carries no traffic is not alive.
 import type { Timer, Timers } from "../../base/clock.ts";
 
-export interface ServiceLifeDeps {
+export interface SystemdStatusDeps {
   /** One message to the manager; see agent/os/process/sd-notify.ts. */
-  tell(assignments: readonly string[]): void;
+  notify(assignments: readonly string[]): void;
   readonly timers: Timers;
   readonly threads: {
     /** From now on every data thread owes a sign of life. */
-    ask(): void;
+    ping(): void;
     /** Each has given it. */
-    readonly areAnswering: boolean;
+    readonly areResponsive: boolean;
   };
 }
 
 /** Questions within one watchdog period: a thread may miss two of them before the manager ends the process. */
-const ASKS_PER_PERIOD = 4;
+const PINGS_PER_PERIOD = 4;
 const STATUS_LENGTH_MAX = 200;
 
-export class ServiceLife {
+export class SystemdStatus {
   readonly #everyMs: number | undefined;
-  readonly #deps: ServiceLifeDeps;
+  readonly #deps: SystemdStatusDeps;
   #timer: Timer | undefined;
   #status = "";
 
   /** `watchdogMs`: the manager's period; undefined: it does not watch. */
-  constructor({ watchdogMs }: { readonly watchdogMs: number | undefined }, deps: ServiceLifeDeps) {
-    this.#everyMs = watchdogMs === undefined ? undefined : watchdogMs / ASKS_PER_PERIOD;
+  constructor(
+    { watchdogMs }: { readonly watchdogMs: number | undefined },
+    deps: SystemdStatusDeps,
+  ) {
+    this.#everyMs = watchdogMs === undefined ? undefined : watchdogMs / PINGS_PER_PERIOD;
     this.#deps = deps;
   }
 
   /** The period begins: a start counts as a sign of life, and its own length is the manager's TimeoutStartSec. */
   ready(): void {
-    this.#deps.tell(["READY=1"]);
-    if (this.#everyMs !== undefined) this.#watch(this.#everyMs);
+    this.#deps.notify(["READY=1"]);
+    if (this.#everyMs !== undefined) this.#feedWatchdog(this.#everyMs);
   }
 
   /** Shown by `systemctl status`; told only when it changes. */
@@ -41,21 +44,21 @@ export class ServiceLife {
     const line = text.replaceAll(/[\r\n]/g, " ").slice(0, STATUS_LENGTH_MAX);
     if (line === this.#status) return;
     this.#status = line;
-    this.#deps.tell([`STATUS=${line}`]);
+    this.#deps.notify([`STATUS=${line}`]);
   }
 
   /** `withinMs`: how long the end may take, which may be longer than the unit says. The watchdog is fed until then. */
   stopping(withinMs: number): void {
-    this.#deps.tell(["STOPPING=1", `EXTEND_TIMEOUT_USEC=${Math.ceil(withinMs) * 1_000}`]);
+    this.#deps.notify(["STOPPING=1", `EXTEND_TIMEOUT_USEC=${Math.ceil(withinMs) * 1_000}`]);
   }
 
   end(): void {
     this.#timer?.cancel();
   }
 
-  #watch(everyMs: number): void {
-    if (this.#deps.threads.areAnswering) this.#deps.tell(["WATCHDOG=1"]);
-    this.#deps.threads.ask();
-    this.#timer = this.#deps.timers.after(everyMs, () => this.#watch(everyMs));
+  #feedWatchdog(everyMs: number): void {
+    if (this.#deps.threads.areResponsive) this.#deps.notify(["WATCHDOG=1"]);
+    this.#deps.threads.ping();
+    this.#timer = this.#deps.timers.after(everyMs, () => this.#feedWatchdog(everyMs));
   }
 }

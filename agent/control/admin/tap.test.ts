@@ -2,14 +2,16 @@ import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { WATCHES_MAX } from "../../api/session/watches.ts";
 import { SILENT_LOG } from "../../base/log.ts";
-import { WatchDesk } from "./tap.ts";
+import { TapHandler } from "./tap.ts";
 
 test("an operator that holds all places gives way to others, down to an equal share", async () => {
   const clock = new VirtualClock();
   const calls = { earlier: [], lines: [], skipped: 0, isLogged: false };
-  const desk: WatchDesk = new WatchDesk({
+  const handler: TapHandler = new TapHandler({
     ...{ clock, timers: clock, log: SILENT_LOG, unseenConnections: () => 0 },
-    threads: () => [{ send: (one) => void (one.type === "watch" && desk.heard(one.turn, calls)) }],
+    threads: () => [
+      { send: (one) => void (one.type === "watch" && handler.onReply(one.requestId, calls)) },
+    ],
   });
   const fixed = { kind: "tap", direction: "inbound", filter: "true", workloads: [] };
   /** Polls more watches than there are places, and returns how many were served. */
@@ -17,7 +19,7 @@ test("an operator that holds all places gives way to others, down to an equal sh
     let count = 0;
     for (let i = 0; i <= WATCHES_MAX; i++) {
       const watch = { ...fixed, id: `${holder}${i}`, holder, rate: 1, tail: 0, charsMax: 1 };
-      if ((await desk.read(watch)).ok) count++;
+      if ((await handler.read(watch)).ok) count++;
     }
     return count;
   };

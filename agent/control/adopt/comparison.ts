@@ -6,8 +6,8 @@ import { writeServerName } from "../../api/session/mesh-wire.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
-import type { HeldIdentity } from "../identity/identity-files.ts";
-import { isAnswer, probePort } from "./port-probe.ts";
+import type { IssuedIdentity } from "../identity/identity-files.ts";
+import { isResponse, probePort } from "./port-probe.ts";
 
 export interface Check {
   /** For people: `port 5432 for default/app on web1`. */
@@ -17,40 +17,40 @@ export interface Check {
 }
 
 export class Comparison {
-  readonly #known: readonly (readonly [Check, before: string])[];
+  readonly #baseline: readonly (readonly [Check, before: string])[];
   /** One line for each check: its answer, or why it is left out. */
   readonly notes: readonly string[];
 
-  private constructor(known: readonly (readonly [Check, string])[], notes: readonly string[]) {
-    this.#known = known;
+  private constructor(baseline: readonly (readonly [Check, string])[], notes: readonly string[]) {
+    this.#baseline = baseline;
     this.notes = notes;
   }
 
   /** Asks each check twice. A check that gets no answer, or two different ones, is left out. */
-  static async begin(checks: readonly Check[]): Promise<Comparison> {
-    const asked = await Promise.all(
+  static async record(checks: readonly Check[]): Promise<Comparison> {
+    const samples = await Promise.all(
       checks.map(async (check) => {
         const [first, second] = [await check.before(), await check.before()];
-        const isUsable = first === second && isAnswer(first);
-        const answers = first === second ? first : `${first}, then ${second}`;
-        const note = isUsable ? `${first}, as before` : `not verified: ${answers} before the step`;
+        const isUsable = first === second && isResponse(first);
+        const results = first === second ? first : `${first}, then ${second}`;
+        const note = isUsable ? `${first}, as before` : `not verified: ${results} before the step`;
         return { check, first, isUsable, note: `${check.name}: ${note}` };
       }),
     );
     return new Comparison(
-      asked.flatMap(({ check, first, isUsable }) => (isUsable ? [[check, first] as const] : [])),
-      asked.map(({ note }) => note),
+      samples.flatMap(({ check, first, isUsable }) => (isUsable ? [[check, first] as const] : [])),
+      samples.map(({ note }) => note),
     );
   }
 
   get isEmpty(): boolean {
-    return this.#known.length === 0;
+    return this.#baseline.length === 0;
   }
 
   /** One line for each answer that differs. A check is asked up to three times, with `pause` in between, because one failure may be chance. */
   async differences(pause: () => Promise<void>): Promise<readonly string[]> {
     const lines = await Promise.all(
-      this.#known.map(async ([check, before]) => {
+      this.#baseline.map(async ([check, before]) => {
         for (let tries = 1; ; tries++) {
           const after = await check.after(before);
           if (after === before) return [];
@@ -69,14 +69,14 @@ export function appCheck({ port, kind }: StepPort, addresses: readonly string[])
   return {
     name: `port ${port}`,
     before: async () => {
-      let answer = "no answer";
+      let result = "no answer";
       for (const address of found === undefined ? addresses : [found]) {
-        answer = await probePort({ address, port, kind });
-        if (!isAnswer(answer)) continue;
+        result = await probePort({ address, port, kind });
+        if (!isResponse(result)) continue;
         found = address;
         break;
       }
-      return answer;
+      return result;
     },
     after: (before) => probePort({ address: found ?? "", port, kind, before }),
   };
@@ -85,7 +85,7 @@ export function appCheck({ port, kind }: StepPort, addresses: readonly string[])
 export interface Caller {
   readonly host: string;
   readonly trust: TrustRoots;
-  identities(): readonly HeldIdentity[];
+  identities(): readonly IssuedIdentity[];
 }
 
 const noKey = (): Promise<string> => Promise.resolve("no answer (no certificate for that caller)");
@@ -102,22 +102,22 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
       account === undefined
         ? hostIdentity(trustDomain, host)
         : spiffeIdOf({ trustDomain, namespace: ofNamespace, serviceAccount });
-    const own = caller.identities().find((held) => held.identity === identity);
+    const own = caller.identities().find((candidate) => candidate.identity === identity);
     if (from !== host || declared === undefined) return [];
     const { address = step.address, kind } = declared;
     if (isLoopback(address)) return []; // callers reach it only after the step
     const name = `port ${port} for ${account ?? "the host"} on ${host}`;
     if (own === undefined) return [{ name, before: noKey, after: noKey }];
-    const question = { address, port, kind };
-    const way = {
+    const target = { address, port, kind };
+    const mesh = {
       ...{ own, roots: trust.roots, peer: spiffeIdOf({ trustDomain, ...step.workload }) },
       serverName: writeServerName({ port, service: declared.service, workload, namespace }),
     };
     return [
       {
         name,
-        before: () => probePort(question),
-        after: (before) => probePort({ ...question, way, before }),
+        before: () => probePort(target),
+        after: (before) => probePort({ ...target, mesh, before }),
       },
     ];
   });
@@ -125,9 +125,9 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
 
 /** The kernel's choice of gateway and device. Open connections and the server's own route would hide a lost route to a caller. */
 export function routeCheck(address: string, runner: Runner): Check {
-  const ask = async (): Promise<string> => {
+  const check = async (): Promise<string> => {
     const { code, stdout } = await runner.run(["ip", "route", "get", address]);
     return (code === 0 && /(?:via \S+ )?dev \S+/.exec(stdout)?.[0]) || "no route";
   };
-  return { name: `the route to ${address}`, before: ask, after: ask };
+  return { name: `the route to ${address}`, before: check, after: check };
 }

@@ -10,20 +10,20 @@ import { MESH_ALPN_HBONE } from "../../api/session/mesh-wire.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
 
 const CONNECT_MS = 4_000;
-const ANSWER_MS = 5_000;
+const RESPONSE_TIMEOUT_MS = 5_000;
 /** A server that has sent nothing by then waits for its client. */
 const GREETING_MS = 1_500;
 const SILENT = "an open connection";
 const CLOSED = "a closed connection";
-const NO_ANSWER = "no answer";
+const NO_RESPONSE = "no answer";
 
-export interface Place {
+export interface ProbeAddress {
   readonly address: string;
   readonly port: number;
 }
 
 /** The way of a caller in the mesh. */
-export interface MeshWay {
+export interface MeshProbeTls {
   readonly own: OwnCertificate;
   readonly roots: readonly string[];
   readonly serverName: string;
@@ -31,56 +31,56 @@ export interface MeshWay {
   readonly peer: string;
 }
 
-export interface Question extends Place {
+export interface ProbeTarget extends ProbeAddress {
   readonly kind: ProbeKind;
   /** Absent: in plaintext, past the redirect, since the agent's own user is exempt. */
-  readonly way?: MeshWay | undefined;
+  readonly mesh?: MeshProbeTls | undefined;
   /** The answer before the step. A probe waits longer for a greeting that it expects. */
   readonly before?: string | undefined;
 }
 
 /** False: the app did not answer, so an equal answer later proves nothing. */
-export const isAnswer = (answer: string): boolean =>
-  answer !== CLOSED && !answer.startsWith(NO_ANSWER);
+export const isResponse = (result: string): boolean =>
+  result !== CLOSED && !result.startsWith(NO_RESPONSE);
 
 /** Never rejects. The result is a few words, such as `HTTP 200` or `no answer (ECONNREFUSED)`. */
-export function probePort(question: Question): Promise<string> {
+export function probePort(target: ProbeTarget): Promise<string> {
   return new Promise((resolve) => {
     const open: { destroy(): void }[] = [];
     let timer: ReturnType<typeof setTimeout> | undefined;
-    const end = (answer: string): void => {
+    const end = (result: string): void => {
       clearTimeout(timer);
-      resolve(answer);
+      resolve(result);
       for (const one of open.splice(0).reverse()) one.destroy();
     };
     const probe: Probe = {
       end,
-      fail: (error) => end(`${NO_ANSWER} (${error.code ?? error.message.slice(0, 80)})`),
-      hold: (one) => void open.push(one),
-      endIn: (ms, answer) => {
+      fail: (error) => end(`${NO_RESPONSE} (${error.code ?? error.message.slice(0, 80)})`),
+      closeAtEnd: (one) => void open.push(one),
+      endIn: (ms, result) => {
         clearTimeout(timer);
-        timer = setTimeout(() => end(answer), ms);
+        timer = setTimeout(() => end(result), ms);
       },
     };
-    probe.endIn(CONNECT_MS, `${NO_ANSWER} (cannot connect)`);
-    const { way } = question;
-    if (way === undefined) dial(question, probe, (stream) => ask(stream, question, probe));
-    else tunnel(question, way, probe, (stream) => ask(stream, question, probe));
+    probe.endIn(CONNECT_MS, `${NO_RESPONSE} (cannot connect)`);
+    const { mesh } = target;
+    if (mesh === undefined) dial(target, probe, (stream) => exchange(stream, target, probe));
+    else tunnel(target, mesh, probe, (stream) => exchange(stream, target, probe));
   });
 }
 
 interface Probe {
-  end(answer: string): void;
+  end(result: string): void;
   fail(error: NodeJS.ErrnoException): void;
   /** It is closed when the probe ends. */
-  hold(open: { destroy(): void }): void;
+  closeAtEnd(open: { destroy(): void }): void;
   /** Replaces the deadline. */
-  endIn(ms: number, answer: string): void;
+  endIn(ms: number, result: string): void;
 }
 
-function dial({ address, port }: Place, probe: Probe, then: (stream: Duplex) => void): void {
+function dial({ address, port }: ProbeAddress, probe: Probe, then: (stream: Duplex) => void): void {
   const socket = connectTcp({ host: address, port });
-  probe.hold(socket);
+  probe.closeAtEnd(socket);
   socket.on("error", probe.fail).on("connect", () => then(socket));
 }
 
@@ -88,61 +88,70 @@ const authorityOf = (address: string, port: number): string =>
   `${address.includes(":") ? `[${address}]` : address}:${port}`;
 
 /** By HBONE (record 30): the other agent applies its policies and dials the app from this host's address, as for every caller. */
-function tunnel(to: Place, way: MeshWay, probe: Probe, then: (stream: Duplex) => void): void {
+function tunnel(
+  to: ProbeAddress,
+  mesh: MeshProbeTls,
+  probe: Probe,
+  then: (stream: Duplex) => void,
+): void {
   const socket = connectTls({
-    ...{ host: to.address, port: MESH_PORT, servername: way.serverName },
-    ...{ cert: way.own.certificates.join(""), key: way.own.keyPem, ca: [...way.roots] },
+    ...{ host: to.address, port: MESH_PORT, servername: mesh.serverName },
+    ...{ cert: mesh.own.certificates.join(""), key: mesh.own.keyPem, ca: [...mesh.roots] },
     ...{ ALPNProtocols: [MESH_ALPN_HBONE], minVersion: "TLSv1.3" },
     checkServerIdentity: (_, { subjectaltname = "" }) =>
-      uriIn(subjectaltname) === way.peer ? undefined : new Error("another identity answers"),
+      uriIn(subjectaltname) === mesh.peer ? undefined : new Error("another identity answers"),
   });
-  probe.hold(socket);
+  probe.closeAtEnd(socket);
   socket.on("error", (error: NodeJS.ErrnoException) =>
-    probe.end(`${NO_ANSWER} (port ${MESH_PORT}: ${error.code ?? error.message.slice(0, 80)})`),
+    probe.end(`${NO_RESPONSE} (port ${MESH_PORT}: ${error.code ?? error.message.slice(0, 80)})`),
   );
-  probe.endIn(CONNECT_MS, `${NO_ANSWER} (port ${MESH_PORT} is unreachable: check the firewalls)`);
+  probe.endIn(CONNECT_MS, `${NO_RESPONSE} (port ${MESH_PORT} is unreachable: check the firewalls)`);
   socket.on("secureConnect", () => {
     const url = `https://${authorityOf(to.address, MESH_PORT)}`;
     const session = connectHttp2(url, { createConnection: () => socket });
-    probe.hold(session);
+    probe.closeAtEnd(session);
     session.on("error", probe.fail);
     const head = { ":method": "CONNECT", ":authority": authorityOf(to.address, to.port) };
     const stream = session.request(head, { endStream: false });
-    probe.endIn(CONNECT_MS, `${NO_ANSWER} (the tunnel did not open)`);
+    probe.endIn(CONNECT_MS, `${NO_RESPONSE} (the tunnel did not open)`);
     stream.on("error", probe.fail).on("response", (fields) => {
       const status = Number(fields[":status"]);
       if (status === 200) then(stream);
-      else if (status === 401) probe.end(`${NO_ANSWER} (refused by policy)`);
-      else probe.end(`${NO_ANSWER} (the agent cannot reach the app: status ${status})`);
+      else if (status === 401) probe.end(`${NO_RESPONSE} (refused by policy)`);
+      else probe.end(`${NO_RESPONSE} (the agent cannot reach the app: status ${status})`);
     });
   });
 }
 
-function ask(stream: Duplex, question: Question, probe: Probe): void {
-  const { kind, before = SILENT } = question;
-  if (kind === "greeting") probe.endIn(before === SILENT ? GREETING_MS : ANSWER_MS, SILENT);
-  else probe.endIn(ANSWER_MS, `${NO_ANSWER} (timeout)`);
+function exchange(stream: Duplex, target: ProbeTarget, probe: Probe): void {
+  const { kind, before = SILENT } = target;
+  if (kind === "greeting")
+    probe.endIn(before === SILENT ? GREETING_MS : RESPONSE_TIMEOUT_MS, SILENT);
+  else probe.endIn(RESPONSE_TIMEOUT_MS, `${NO_RESPONSE} (timeout)`);
   if (kind === "tls") {
     // Only the certificate is compared. The probe sends no data, so it need not trust the server.
     const socket = connectTls({ socket: stream, rejectUnauthorized: false });
-    probe.hold(socket);
-    socket.on("error", () => probe.end(`${NO_ANSWER} (the TLS handshake failed)`));
+    probe.closeAtEnd(socket);
+    socket.on("error", () => probe.end(`${NO_RESPONSE} (the TLS handshake failed)`));
     socket.on("secureConnect", () =>
       probe.end(`TLS certificate ${socket.getPeerCertificate().fingerprint256?.slice(0, 23)}`),
     );
     return;
   }
-  let heard = Buffer.alloc(0);
+  let received = Buffer.alloc(0);
   stream.on("data", (bytes: Buffer) => {
-    heard = Buffer.concat([heard, bytes]).subarray(0, 512);
-    if (heard.length >= 12 || heard.includes("\n")) probe.end(summary(kind, heard));
-    else probe.endIn(200, summary(kind, heard));
+    received = Buffer.concat([received, bytes]).subarray(0, 512);
+    if (received.length >= 12 || received.includes("\n"))
+      probe.end(summarizeResponse(kind, received));
+    else probe.endIn(200, summarizeResponse(kind, received));
   });
-  stream.on("end", () => probe.end(heard.length === 0 ? CLOSED : summary(kind, heard)));
-  if (kind !== "greeting") stream.write(requestOf(kind, question));
+  stream.on("end", () =>
+    probe.end(received.length === 0 ? CLOSED : summarizeResponse(kind, received)),
+  );
+  if (kind !== "greeting") stream.write(requestOf(kind, target));
 }
 
-function requestOf(kind: "http" | "postgres" | "redis", { address, port }: Place): Buffer {
+function requestOf(kind: "http" | "postgres" | "redis", { address, port }: ProbeAddress): Buffer {
   if (kind === "redis") return Buffer.from("PING\r\n");
   if (kind === "http")
     return Buffer.from(
@@ -155,12 +164,12 @@ function requestOf(kind: "http" | "postgres" | "redis", { address, port }: Place
 }
 
 /** Leaves out dates, salts and process ids. */
-export function summary(kind: ProbeKind, heard: Buffer): string {
-  const text = heard.toString("latin1");
+export function summarizeResponse(kind: ProbeKind, received: Buffer): string {
+  const text = received.toString("latin1");
   const [, status] = /^HTTP\/1\.[01] (\d{3})/.exec(text) ?? [];
   if (status !== undefined) return `HTTP ${status}`;
-  if (kind === "postgres" && text.startsWith("R") && heard.length >= 9)
-    return `PostgreSQL authentication method ${heard.readUInt32BE(5)}`;
+  if (kind === "postgres" && text.startsWith("R") && received.length >= 9)
+    return `PostgreSQL authentication method ${received.readUInt32BE(5)}`;
   if (kind === "postgres" && text.startsWith("E"))
     return `PostgreSQL error ${
       text
@@ -169,8 +178,8 @@ export function summary(kind: ProbeKind, heard: Buffer): string {
         ?.slice(1) ?? ""
     }`;
   // MySQL: three bytes of length, sequence number 0, then protocol version 10 or an error.
-  if (heard[2] === 0 && heard[3] === 0 && heard[4] === 10) return "a MySQL greeting";
-  if (heard[2] === 0 && heard[3] === 0 && heard[4] === 0xff) return "a MySQL error";
+  if (received[2] === 0 && received[3] === 0 && received[4] === 10) return "a MySQL greeting";
+  if (received[2] === 0 && received[3] === 0 && received[4] === 0xff) return "a MySQL error";
   const [word] =
     /^(?:\d{3}(?=[ -])|\* [A-Z]{2,7}|[-+]?[A-Za-z]{2,12}(?=[ \r\n-]))/.exec(text) ?? [];
   return word === undefined ? "some bytes" : `"${word}"`;

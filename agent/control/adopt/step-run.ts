@@ -6,7 +6,7 @@ import {
   type PendingStep,
   STEP_REPORT_PATH,
   type StepReport,
-  type StepReportAnswer,
+  type StepReportResponse,
 } from "../../api/session/adoption.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -14,7 +14,7 @@ import type { TableView } from "../../observe/metrics/prometheus.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import type { RedirectSettings } from "../../redirect/redirect-input.ts";
 import type { ServerClient } from "../client/server-client.ts";
-import type { HeldIdentity } from "../identity/identity-files.ts";
+import type { IssuedIdentity } from "../identity/identity-files.ts";
 
 export interface RedirectView {
   readonly settings: RedirectSettings;
@@ -31,18 +31,18 @@ export interface StepDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly redirect?: RedirectView | undefined;
-  identities(): readonly HeldIdentity[];
+  identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];
   series(): readonly TableView[];
   /** Writes the running version to disk, and resolves when it is there. */
-  keep(): Promise<void>;
+  persist(): Promise<void>;
   /** Returns to the last version without a pending step. False: this agent is stopping, and changes no rules any more. */
   fallBack(): Promise<boolean>;
 }
 
 /** Between two tries of a check or a report. */
 export const PAUSE_MS = 1_000;
-const LOOK_EVERY_MS = 100;
+const POLL_INTERVAL_MS = 100;
 
 /** Ends a run whose step is over. */
 export class StepOver extends Error {}
@@ -65,19 +65,24 @@ export class StepRun {
   };
 
   async until(isDone: () => boolean): Promise<void> {
-    while (!isDone()) await this.pause(LOOK_EVERY_MS);
+    while (!isDone()) await this.pause(POLL_INTERVAL_MS);
   }
 
   /** Repeats the report until the server has answered it. */
-  async tell(
+  async sendReport(
     event: StepReport["event"],
     notes: readonly string[] = [],
-    places?: StepReport["places"],
-  ): Promise<StepReportAnswer> {
+    appAddresses?: StepReport["places"],
+  ): Promise<StepReportResponse> {
     for (;;) {
-      const answer = await report(this.#deps.client, { id: this.step.id, event, notes, places });
-      if (this.isOver || answer?.phase === "undone") throw new StepOver();
-      if (answer !== undefined) return answer;
+      const response = await report(this.#deps.client, {
+        id: this.step.id,
+        event,
+        notes,
+        places: appAddresses,
+      });
+      if (this.isOver || response?.phase === "undone") throw new StepOver();
+      if (response !== undefined) return response;
       await this.pause();
     }
   }
@@ -87,8 +92,8 @@ export class StepRun {
 export async function report(
   client: ServerClient,
   { notes, ...rest }: StepReport,
-): Promise<StepReportAnswer | undefined> {
+): Promise<StepReportResponse | undefined> {
   const bounded = notes.slice(0, NOTES_MAX).map((note) => note.slice(0, NOTE_CHARS_MAX));
-  const answer = await client.post(STEP_REPORT_PATH, { ...rest, notes: bounded });
-  return answer.ok ? (answer.value as StepReportAnswer) : undefined;
+  const response = await client.post(STEP_REPORT_PATH, { ...rest, notes: bounded });
+  return response.ok ? (response.value as StepReportResponse) : undefined;
 }

@@ -30,7 +30,7 @@ export class StepTraffic {
   }
 
   /** One line for each sign that callers fare worse than before the step. */
-  troubles(): readonly string[] {
+  regressions(): readonly string[] {
     for (const edge of this.#summary.take(this.#series()).edges)
       if (this.#isOfStep(edge)) this.#count(edge);
     const denied = this.#deniedConnections + this.#deniedOthers() - this.#deniedBefore;

@@ -3,7 +3,7 @@ import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { PendingStep } from "../../api/session/adoption.ts";
 import { err, ok } from "../../base/result.ts";
 import type { Listening } from "../../os/host/listening.ts";
-import { placesOf } from "./app-places.ts";
+import { appAddressesOf } from "./app-addresses.ts";
 import type { StepDeps } from "./step-run.ts";
 import { Steps } from "./steps.ts";
 
@@ -31,34 +31,34 @@ function caller(leftMs: number | undefined) {
 
 test("another host's overdue step stays undone although the server sends it again", async () => {
   const { steps, pass, fallBacksAtMs } = caller(55_000);
-  expect(steps.judge(STEP)).toBe("pending");
-  steps.follow(STEP);
+  expect(steps.evaluate(STEP)).toBe("pending");
+  steps.update(STEP);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([55_000]);
-  expect(steps.judge(STEP)).toEqual({ refusal: expect.stringContaining("overdue") });
-  expect(steps.judge({ ...STEP, id: "2" })).toBe("pending");
+  expect(steps.evaluate(STEP)).toEqual({ refusal: expect.stringContaining("overdue") });
+  expect(steps.evaluate({ ...STEP, id: "2" })).toBe("pending");
 });
 
 test("a caller that receives a step late undoes it at the server's deadline", async () => {
   const { steps, pass, fallBacksAtMs } = caller(7_000);
-  steps.follow(STEP);
+  steps.update(STEP);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([7_000]);
 });
 
 test("a late caller that loses the server before its answer undoes the step after 5 s", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
-  steps.follow(STEP);
+  steps.update(STEP);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([5_000]);
-  expect(steps.judge(STEP)).toBe("pending");
+  expect(steps.evaluate(STEP)).toBe("pending");
 });
 
 test("without an answer, a caller that saw the preparation counts from then", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
-  steps.follow({ ...STEP, phase: "preparing" });
+  steps.update({ ...STEP, phase: "preparing" });
   await pass(20_000);
-  steps.follow(STEP);
+  steps.update(STEP);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([55_000]);
 });
@@ -68,16 +68,16 @@ test("a probe asks the step's own app, and never another program with the same p
   const at = (address: string, uid: number): Listening => ({
     ...{ isUdp: false, address, port: 80, uid, cgroup: undefined },
   });
-  const asked = (...sockets: readonly Listening[]) =>
-    placesOf(
+  const probed = (...sockets: readonly Listening[]) =>
+    appAddressesOf(
       {
         ...{ address: FIRST, ports: [{ port: 80, service: "app", kind: "http" }] },
         content: { app: { process: { user: "app" } }, resources: [], services: [] },
       },
       { sockets, addresses: [FIRST, SECOND], owners: { uidOf: () => APP } },
     ).get(80);
-  expect(asked(at(FIRST, OTHER), at(SECOND, APP))).toEqual([SECOND, "127.0.0.1"]);
-  expect(asked(at(FIRST, APP), at(SECOND, OTHER))).toEqual([FIRST, "127.0.0.1"]);
-  expect(asked(at(SECOND, 0))?.[0]).toBe(SECOND);
-  expect(asked(at("0.0.0.0", APP))?.[0]).toBe(FIRST);
+  expect(probed(at(FIRST, OTHER), at(SECOND, APP))).toEqual([SECOND, "127.0.0.1"]);
+  expect(probed(at(FIRST, APP), at(SECOND, OTHER))).toEqual([FIRST, "127.0.0.1"]);
+  expect(probed(at(SECOND, 0))?.[0]).toBe(SECOND);
+  expect(probed(at("0.0.0.0", APP))?.[0]).toBe(FIRST);
 });

@@ -3,8 +3,8 @@
 import { type PendingStep, undoAfterMs } from "../../api/session/adoption.ts";
 import type { Timer } from "../../base/clock.ts";
 import { Comparison, callerChecks } from "./comparison.ts";
-import { HostTrial } from "./host-trial.ts";
 import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
+import { StepVerification } from "./step-verification.ts";
 
 /** `pending`: run the version, and keep it off the disk. */
 export type StepVerdict = "settled" | "pending" | { readonly refusal: string };
@@ -15,7 +15,7 @@ const OVERDUE = "the step is overdue, and the server has not undone it: check th
 export class Steps {
   readonly #deps: StepDeps;
   #run: StepRun | undefined;
-  #trial: HostTrial | undefined;
+  #verification: StepVerification | undefined;
   /** Ends another host's step here if the server falls silent. */
   #deadline: Timer | undefined;
   /** When this agent first saw the step in preparation. The server's time for it begins later. */
@@ -28,11 +28,11 @@ export class Steps {
   }
 
   /** Call before a version with this step runs. */
-  judge(step: PendingStep): StepVerdict {
+  evaluate(step: PendingStep): StepVerdict {
     if (step.phase === "preparing") return "settled"; // it changes no resource yet
     if (step.id === this.#overdueId) return { refusal: OVERDUE };
     if (step.host !== this.#deps.host) return "pending";
-    const state = this.#run?.step.id === step.id ? this.#trial?.state : undefined;
+    const state = this.#run?.step.id === step.id ? this.#verification?.state : undefined;
     if (state === "armed") return "pending";
     if (state === "kept") return "settled";
     void report(this.#deps.client, { id: step.id, event: "failed", notes: [NOT_ARMED] });
@@ -40,35 +40,35 @@ export class Steps {
   }
 
   /** Call when a version is served, with its step if it has one. */
-  follow(step: PendingStep | undefined): void {
+  update(step: PendingStep | undefined): void {
     if (step?.id !== this.#run?.step.id) this.stop();
     if (step === undefined) return;
     const run = this.#run ?? new StepRun(step, this.#deps);
     run.step = step;
-    if (run !== this.#run) this.#begin(run);
+    if (run !== this.#run) this.#startRun(run);
     if (step.host === this.#deps.host || step.phase === "preparing") return;
-    if (this.#deadline === undefined) this.#start(this.#keepTime(run));
+    if (this.#deadline === undefined) this.#spawn(this.#enforceDeadline(run));
   }
 
   stop(): void {
     if (this.#run !== undefined) this.#run.isOver = true;
     this.#deadline?.cancel();
-    this.#run = this.#trial = this.#deadline = this.#preparingAtMs = undefined;
+    this.#run = this.#verification = this.#deadline = this.#preparingAtMs = undefined;
   }
 
-  #begin(run: StepRun): void {
+  #startRun(run: StepRun): void {
     const { step } = run;
     this.#run = run;
     if (step.phase !== "preparing") return; // too late to record the answers before the step
     this.#preparingAtMs = this.#deps.clock.nowMs();
     if (step.host === this.#deps.host) {
-      this.#trial = new HostTrial(run, this.#deps);
-      void this.#trial.serve();
+      this.#verification = new StepVerification(run, this.#deps);
+      void this.#verification.serve();
     } else if (step.probes.some(({ host }) => host === this.#deps.host))
-      this.#start(this.#probe(run));
+      this.#spawn(this.#probe(run));
   }
 
-  #start(task: Promise<void>): void {
+  #spawn(task: Promise<void>): void {
     task.catch((cause: unknown) => {
       if (!(cause instanceof StepOver))
         this.#deps.log.error("failed to follow a step: this is a bug", { cause: String(cause) });
@@ -79,7 +79,7 @@ export class Steps {
    * Undoes another host's step at the server's deadline, because this host would otherwise keep dialling an agent that has undone it. A version may
    * arrive late and clocks may differ, so the agent asks for the remaining time, and counts it from the moment of its question.
    */
-  async #keepTime(run: StepRun): Promise<void> {
+  async #enforceDeadline(run: StepRun): Promise<void> {
     const { clock, client } = this.#deps;
     const { id, withinMs, content } = run.step;
     const fullMs = undoAfterMs(run.step);
@@ -87,11 +87,11 @@ export class Steps {
     const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
     this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
     for (;;) {
-      const askedAtMs = clock.nowMs();
-      const answer = await report(client, { id, event: "running", notes: [] });
+      const sentAtMs = clock.nowMs();
+      const response = await report(client, { id, event: "running", notes: [] });
       if (run.isOver) return;
-      if (answer?.leftMs !== undefined)
-        return this.#undoIn(askedAtMs + Math.min(answer.leftMs, fullMs) - clock.nowMs(), id);
+      if (response?.leftMs !== undefined)
+        return this.#undoIn(sentAtMs + Math.min(response.leftMs, fullMs) - clock.nowMs(), id);
       await run.pause();
     }
   }
@@ -112,8 +112,8 @@ export class Steps {
   async #probe(run: StepRun): Promise<void> {
     await run.until(() => run.step.isLocating !== true);
     if (run.step.phase !== "preparing") return; // the step has begun without this host
-    const probes = await Comparison.begin(callerChecks(run.step, this.#deps));
-    await run.tell("ready");
+    const probes = await Comparison.record(callerChecks(run.step, this.#deps));
+    await run.sendReport("ready");
     await run.until(() => run.step.phase === "watching");
     const untilMs = this.#deps.clock.nowMs() + run.step.watchMs;
     let found = await probes.differences(run.pause);
@@ -121,6 +121,8 @@ export class Steps {
       await run.until(() => this.#deps.clock.nowMs() >= untilMs);
       found = await probes.differences(run.pause);
     }
-    await (found.length > 0 ? run.tell("failed", found) : run.tell("passed", probes.notes));
+    await (found.length > 0
+      ? run.sendReport("failed", found)
+      : run.sendReport("passed", probes.notes));
   }
 }

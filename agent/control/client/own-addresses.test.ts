@@ -3,31 +3,31 @@ import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
-import { LOOK_EVERY_MS, OwnAddresses } from "./own-addresses.ts";
+import { OwnAddresses, POLL_INTERVAL_MS } from "./own-addresses.ts";
 
 test("the agent calls the server once from each address, and soon again if the server was away", async () => {
   const clock = new VirtualClock();
   const all = ["10.0.0.1", "fd00::1"];
   const calls: string[] = [];
-  let isAway = true;
+  let isUnreachable = true;
   const own = new OwnAddresses({
-    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, taken: () => [] },
+    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, portConflicts: () => [] },
     clientFrom: (address) => ({
       post: async () => {
         calls.push(address);
-        return isAway ? err({ is: "unreachable", reason: "away" } as const) : ok({});
+        return isUnreachable ? err({ is: "unreachable", reason: "away" } as const) : ok({});
       },
     }),
   });
-  const look = async (): Promise<string[]> => {
-    clock.pass(LOOK_EVERY_MS);
-    for (let turn = 0; turn < 30; turn++) await Promise.resolve();
+  const poll = async (): Promise<string[]> => {
+    clock.pass(POLL_INTERVAL_MS);
+    for (let i = 0; i < 30; i++) await Promise.resolve();
     return calls.splice(0);
   };
   own.start();
-  expect([await look(), await look()]).toEqual([all, all]);
-  isAway = false;
-  expect([await look(), await look()]).toEqual([all, []]);
+  expect([await poll(), await poll()]).toEqual([all, all]);
+  isUnreachable = false;
+  expect([await poll(), await poll()]).toEqual([all, []]);
 });
 
 test("a host with more addresses than the server takes reports the first of them", async () => {
@@ -36,9 +36,9 @@ test("a host with more addresses than the server takes reports the first of them
   const bodies: unknown[] = [];
   const post = async (_path: string, body: unknown) => ok(bodies.push(body));
   new OwnAddresses({
-    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, taken: () => [] },
+    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, portConflicts: () => [] },
     clientFrom: () => ({ post }),
   }).start();
-  clock.pass(LOOK_EVERY_MS);
+  clock.pass(POLL_INTERVAL_MS);
   expect(bodies[0]).toEqual({ addresses: all.slice(0, -1), taken: [] });
 });

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { AddressInfo } from "node:net";
 import { createServer, type Server, type TLSSocket } from "node:tls";
 import { testServerPem } from "../../../test/support/security/test-pki.ts";
-import { ask } from "../../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { postJson } from "./server-client.ts";
 
 const HEAD = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n";
@@ -13,7 +13,7 @@ const CUTS = {
   "a head": HEAD,
   "half a body": `${HEAD}{"a"`,
 };
-let answer = "";
+let response = "";
 let server: Server;
 let pem: Awaited<ReturnType<typeof testServerPem>>;
 let url = "";
@@ -22,7 +22,7 @@ beforeAll(async () => {
   pem = await testServerPem(["localhost"]);
   const onSocket = (socket: TLSSocket): void => {
     socket.on("error", () => undefined);
-    socket.once("data", () => socket.end(answer));
+    socket.once("data", () => socket.end(response));
   };
   server = createServer({ key: pem.keyPem, cert: pem.certificatePem }, onSocket);
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -33,7 +33,7 @@ afterAll(() => void server.close());
 // The runtime reports it in the answer's "error" event only. Without that, a host would wait for its next certificate forever.
 for (const [name, text] of Object.entries(CUTS))
   test(`a server that ends after ${name} is unreachable at once`, async () => {
-    answer = text;
+    response = text;
     const tls = {
       ca: [pem.certificatePem],
       ...({ minVersion: "TLSv1.3", rejectUnauthorized: true } as const),
@@ -43,6 +43,6 @@ for (const [name, text] of Object.entries(CUTS))
       ok: false,
       error: { is: "unreachable" },
     });
-    const asked = ask({ url, trustBundle: [pem.certificatePem] }, "GET", "/");
-    await expect(asked).rejects.toThrow();
+    const pending = apiRequest({ url, trustBundle: [pem.certificatePem] }, "GET", "/");
+    await expect(pending).rejects.toThrow();
   }, 5_000);

@@ -4,7 +4,7 @@ import { err, ok, type Result } from "../../base/result.ts";
 import type { ServerTlsOptions } from "./server-tls.ts";
 
 export const REQUEST_TIMEOUT_MS = 10_000;
-export const ANSWER_BYTES_MAX = 4_194_304;
+export const RESPONSE_BYTES_MAX = 4_194_304;
 
 export type RequestFailure =
   /** The server answered and said no; see ApiError. */
@@ -48,9 +48,12 @@ export class HttpsServerClient implements ServerClient {
     const reasons: string[] = [];
     const { servers, localAddress } = this.#config;
     for (const server of servers) {
-      const answer = await postJson(new URL(path, server), body, { ...this.#tls(), localAddress });
-      if (answer.ok || answer.error.is !== "unreachable") return answer;
-      reasons.push(`${server}: ${answer.error.reason}`);
+      const response = await postJson(new URL(path, server), body, {
+        ...this.#tls(),
+        localAddress,
+      });
+      if (response.ok || response.error.is !== "unreachable") return response;
+      reasons.push(`${server}: ${response.error.reason}`);
     }
     return err({ is: "unreachable", reason: reasons.join("; ") });
   }
@@ -77,24 +80,24 @@ export async function postJson(
         agent: false,
         headers: { "content-type": "application/json", "content-length": Buffer.byteLength(text) },
       },
-      (answer) => {
+      (response) => {
         const parts: Buffer[] = [];
         let bytes = 0;
-        answer.on("data", (part: Buffer) => {
+        response.on("data", (part: Buffer) => {
           bytes += part.length;
-          if (bytes > ANSWER_BYTES_MAX) {
+          if (bytes > RESPONSE_BYTES_MAX) {
             sent.destroy();
-            fail(`the answer is larger than ${ANSWER_BYTES_MAX} bytes`);
+            fail(`the answer is larger than ${RESPONSE_BYTES_MAX} bytes`);
           } else parts.push(part);
         });
-        answer.on("end", () =>
+        response.on("end", () =>
           resolve(
-            answer.statusCode === 429
-              ? err(tooSoon(answer.headers["retry-after"]))
-              : readAnswer(answer.statusCode ?? 0, Buffer.concat(parts)),
+            response.statusCode === 429
+              ? err(tooSoon(response.headers["retry-after"]))
+              : parseResponse(response.statusCode ?? 0, Buffer.concat(parts)),
           ),
         );
-        answer.on("error", (error) => fail(error.message));
+        response.on("error", (error) => fail(error.message));
       },
     );
     const deadline = setTimeout(() => {
@@ -111,13 +114,13 @@ export async function postJson(
 
 /** RFC 9110 10.2.3; our servers write seconds. */
 function tooSoon(retryAfter: string | undefined): RequestFailure {
-  const asked = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
-  const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, asked));
+  const requested = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
+  const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, requested));
   const reason = `the server was asked too often: again in ${seconds} s`;
   return { is: "too_soon", reason, retryAfterMs: seconds * 1_000 };
 }
 
-function readAnswer(status: number, bytes: Buffer): Result<unknown, RequestFailure> {
+function parseResponse(status: number, bytes: Buffer): Result<unknown, RequestFailure> {
   let value: unknown;
   try {
     value = JSON.parse(bytes.toString("utf8"));

@@ -28,10 +28,10 @@ export function serverTls(trust: TrustRoots, own: OwnCertificate | undefined): S
     minVersion: "TLSv1.3",
     rejectUnauthorized: true,
     checkServerIdentity: (host, certificate) => {
-      const shown = uriIn(certificate.subjectaltname ?? "");
-      if (shown === expected) return undefined;
+      const presented = uriIn(certificate.subjectaltname ?? "");
+      if (presented === expected) return undefined;
       return new Error(
-        `${host} is not the config server: its certificate is for ${shown ?? "no SPIFFE ID"}, not ${expected}`,
+        `${host} is not the config server: its certificate is for ${presented ?? "no SPIFFE ID"}, not ${expected}`,
       );
     },
   };

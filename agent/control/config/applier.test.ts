@@ -1,14 +1,14 @@
 import { beforeEach, expect, test } from "bun:test";
 import type { PendingStep } from "../../api/session/adoption.ts";
-import type { Manifest, SignedManifest, Unit, UnitBody } from "../../api/session/session.ts";
+import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import type { Problem } from "../../base/result.ts";
 import { compile } from "../../policy/compile/compile.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { ConfigPlane } from "./applier.ts";
+import { ConfigApplier } from "./applier.ts";
 import type { CompiledSources, SnapshotStore, Sources } from "./snapshot-store.ts";
 
-const unitOf = (hash: string, body: UnitBody): Unit => ({ hash, body: JSON.stringify(body) });
+const unitOf = (hash: string, body: UnitBody): ConfigUnit => ({ hash, body: JSON.stringify(body) });
 const MESH = unitOf("mesh", {
   is: "mesh",
   mesh: { trustDomain: "mesh.test", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
@@ -23,7 +23,8 @@ function versionOf(
   const manifest = { epoch, version, host: "vm-1", units, issuedAtMs: 0 };
   return [manifest, { payload: JSON.stringify(manifest), signature: "", certificates: [] }];
 }
-const arrived = (...units: readonly Unit[]) => new Map(units.map((unit) => [unit.hash, unit]));
+const arrived = (...units: readonly ConfigUnit[]) =>
+  new Map(units.map((unit) => [unit.hash, unit]));
 
 class World {
   stored: { sources: Sources; compiled: CompiledSources } | undefined;
@@ -45,8 +46,8 @@ class World {
     loadSources: async () => this.stored?.sources,
   };
 
-  open(): ConfigPlane {
-    return new ConfigPlane(
+  open(): ConfigApplier {
+    return new ConfigApplier(
       { host: "vm-1", slotFirst: 0, slotCapacity: 100 },
       {
         store: this.store,
@@ -57,7 +58,7 @@ class World {
         hostAddresses: () => [],
         clearSlots() {},
         onSnapshot: (snapshot) => void this.ran.push(snapshot),
-        steps: { judge: async () => "pending", follow() {} },
+        steps: { evaluate: async () => "pending", update() {} },
         log: SILENT_LOG,
       },
     );
@@ -69,60 +70,62 @@ class World {
 }
 
 let world: World;
-let plane: ConfigPlane;
+let applier: ConfigApplier;
 beforeEach(() => {
   world = new World();
-  plane = world.open();
+  applier = world.open();
 });
 
 test("a version whose units are there is compiled, run and kept on disk", async () => {
-  expect((await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH))).ok).toBe(true);
-  await plane.settled();
+  expect((await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH))).ok).toBe(true);
+  await applier.flush();
   expect(world.versions).toEqual(["1.5"]);
-  expect(plane.unitHashes).toEqual(["mesh"]);
+  expect(applier.unitHashes).toEqual(["mesh"]);
   expect(world.stored?.sources.units).toEqual([MESH]);
 });
 
 test("units of the running version need not come again", async () => {
-  await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
-  expect((await plane.accept(...versionOf(1, 6, ["mesh", "empty"]), arrived(EMPTY))).ok).toBe(true);
-  expect(plane.unitHashes).toEqual(["mesh", "empty"]);
+  await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
+  expect((await applier.accept(...versionOf(1, 6, ["mesh", "empty"]), arrived(EMPTY))).ok).toBe(
+    true,
+  );
+  expect(applier.unitHashes).toEqual(["mesh", "empty"]);
 });
 
 test("a version with a unit that never came is not run", async () => {
-  const refused = await plane.accept(...versionOf(1, 5, ["mesh", "empty"]), arrived(MESH));
+  const refused = await applier.accept(...versionOf(1, 5, ["mesh", "empty"]), arrived(MESH));
   expect(refused).toEqual({ ok: false, error: { is: "unit_missing", count: 1 } });
   expect(world.ran).toEqual([]);
 });
 
 test("a lower version is refused unless the epoch rises, and a lower epoch always", async () => {
-  await plane.accept(...versionOf(2, 5, ["mesh"]), arrived(MESH));
-  expect((await plane.accept(...versionOf(2, 4, ["mesh"]), arrived(MESH))).ok).toBe(false);
-  expect((await plane.accept(...versionOf(1, 9, ["mesh"]), arrived(MESH))).ok).toBe(false);
-  expect((await plane.accept(...versionOf(3, 1, ["mesh"]), arrived(MESH))).ok).toBe(true);
+  await applier.accept(...versionOf(2, 5, ["mesh"]), arrived(MESH));
+  expect((await applier.accept(...versionOf(2, 4, ["mesh"]), arrived(MESH))).ok).toBe(false);
+  expect((await applier.accept(...versionOf(1, 9, ["mesh"]), arrived(MESH))).ok).toBe(false);
+  expect((await applier.accept(...versionOf(3, 1, ["mesh"]), arrived(MESH))).ok).toBe(true);
   expect(world.versions).toEqual(["2.5", "3.1"]);
 });
 
 test("a version that does not compile is refused with its reasons, and the last good one goes on", async () => {
-  await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
+  await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   world.problems = [
     { path: "spec.hosts", reason: "is wrong", severity: "error" },
     { path: "spec.http", reason: "is odd", severity: "warning" },
   ];
-  const refused = await plane.accept(...versionOf(1, 6, ["mesh"]), arrived(MESH));
+  const refused = await applier.accept(...versionOf(1, 6, ["mesh"]), arrived(MESH));
   expect(refused).toEqual({
     ok: false,
     error: { is: "refused", reasons: ["spec.hosts: is wrong"] },
   });
-  expect(plane.position).toEqual({ epoch: 1, version: 5 });
-  await plane.settled();
+  expect(applier.position).toEqual({ epoch: 1, version: 5 });
+  await applier.flush();
   expect(world.stored?.compiled.snapshot.version).toBe(5);
 });
 
 test("a unit of a kind that this agent does not know is left out and named, and the rest is run", async () => {
   const odd = { hash: "odd", body: JSON.stringify({ is: "quota" }) };
-  const ran = await plane.accept(...versionOf(1, 5, ["mesh", "odd"]), arrived(MESH, odd));
-  expect([ran.ok, world.ran[0]?.closed]).toEqual([
+  const ran = await applier.accept(...versionOf(1, 5, ["mesh", "odd"]), arrived(MESH, odd));
+  expect([ran.ok, world.ran[0]?.failClosed]).toEqual([
     true,
     [{ document: "unit quota", unknown: ["is"] }],
   ]);
@@ -134,16 +137,16 @@ test("a policy that is known in part is run closed, in the version that it came 
   const resource = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy", metadata };
   const policy = unitOf("policy", { is: "resource", resource: { ...resource, spec } });
   expect(
-    (await plane.accept(...versionOf(1, 5, ["mesh", "policy"]), arrived(MESH, policy))).ok,
+    (await applier.accept(...versionOf(1, 5, ["mesh", "policy"]), arrived(MESH, policy))).ok,
   ).toBe(true);
-  expect(world.ran[0]?.closed).toEqual([
+  expect(world.ran[0]?.failClosed).toEqual([
     { document: "AuthorizationPolicy default/x", unknown: ["spec.action", "spec.over"] },
   ]);
 });
 
 test("a start from disk runs the last good version without compiling, and knows its units after", async () => {
-  await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
-  await plane.settled();
+  await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
+  await applier.flush();
   const again = world.open();
   expect(await again.bootCompiled()).toBe(true);
   await again.bootSources();
@@ -152,11 +155,11 @@ test("a start from disk runs the last good version without compiling, and knows 
 });
 
 test("sources newer than the compiled snapshot, or without one, are compiled at the start", async () => {
-  await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
-  await plane.settled();
+  await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
+  await applier.flush();
   const before = world.stored;
-  await plane.accept(...versionOf(1, 6, ["mesh"]), arrived(MESH));
-  await plane.settled();
+  await applier.accept(...versionOf(1, 6, ["mesh"]), arrived(MESH));
+  await applier.flush();
   if (before === undefined || world.stored === undefined) throw new Error("not stored");
   world.stored = { sources: world.stored.sources, compiled: before.compiled };
   const again = world.open();
@@ -167,8 +170,8 @@ test("sources newer than the compiled snapshot, or without one, are compiled at 
 });
 
 test("another host's state, copied here, is not run", async () => {
-  await plane.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
-  await plane.settled();
+  await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
+  await applier.flush();
   const { stored } = world;
   if (stored === undefined) throw new Error("not stored");
   const snapshot = {
@@ -193,17 +196,17 @@ test("a burst of versions is written twice at most: the first and the newest", a
     release = resolve;
   });
   for (let version = 1; version <= 20; version++) {
-    await plane.accept(...versionOf(1, version, ["mesh"]), arrived(MESH));
+    await applier.accept(...versionOf(1, version, ["mesh"]), arrived(MESH));
   }
   release();
-  await plane.settled();
+  await applier.flush();
   expect(world.saves).toBe(2);
   expect(world.stored?.compiled.snapshot.version).toBe(20);
 });
 
 test("two versions that come at once are judged one after the other", async () => {
   const both = [6, 5].map((version) =>
-    plane.accept(...versionOf(1, version, ["mesh"]), arrived(MESH)),
+    applier.accept(...versionOf(1, version, ["mesh"]), arrived(MESH)),
   );
   expect((await Promise.all(both)).map(({ ok }) => ok)).toEqual([true, false]);
   expect(world.versions).toEqual(["1.6"]);
@@ -214,37 +217,37 @@ test("an undo and a restart lose the pending step, and keep the changes that cam
     ...{ host: "db", workload: { namespace: "default", name: "a", serviceAccount: "a" } },
     content: { resources: ["security.istio.io/AuthorizationPolicy/default/a"], services: ["a"] },
   } as unknown as PendingStep;
-  const policy = (hash: string, name: string): Unit => {
+  const policy = (hash: string, name: string): ConfigUnit => {
     const type = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
     const resource = { ...type, metadata: { name, namespace: "default" }, spec: {} };
     return unitOf(hash, { is: "resource", resource });
   };
-  const accept = (version: number, ...units: readonly Unit[]) =>
-    plane.accept(...versionOf(1, version, [...arrived(...units).keys()]), arrived(...units));
+  const accept = (version: number, ...units: readonly ConfigUnit[]) =>
+    applier.accept(...versionOf(1, version, [...arrived(...units).keys()]), arrived(...units));
   const ofStep = [MESH, policy("new a", "a"), EMPTY, unitOf("step", { is: "step", step })];
   await accept(1, MESH, policy("old a", "a"), policy("deleted", "b"));
   await accept(2, ...ofStep, policy("deleted", "b"));
   expect(world.compiledAnew).toBe(2);
   await accept(3, ...ofStep, policy("lockdown", "c"));
-  await plane.settled();
+  await applier.flush();
   const restarted = world.open();
   await restarted.bootCompiled();
   await restarted.bootSources();
-  expect(await plane.fallBack()).toBe(true);
-  for (const { unitHashes, position } of [restarted, plane])
+  expect(await applier.fallBack()).toBe(true);
+  for (const { unitHashes, position } of [restarted, applier])
     expect([position.version, ...unitHashes]).toEqual([1, "mesh", "lockdown", "old a"]);
 });
 
 test("an old process follows the serving agent's versions, also back, and stores none", async () => {
   const serving = new World().open();
-  const follow = async (version: number, ...units: readonly Unit[]): Promise<void> => {
-    await serving.follow({ manifest: versionOf(1, version, ["mesh"])[1], units });
-    await plane.follow(serving.sources as Sources);
+  const follow = async (version: number, ...units: readonly ConfigUnit[]): Promise<void> => {
+    await serving.applyFromSuccessor({ manifest: versionOf(1, version, ["mesh"])[1], units });
+    await applier.applyFromSuccessor(serving.sources as Sources);
   };
   await follow(5, MESH);
   await follow(4, MESH, EMPTY);
   await follow(4, MESH, EMPTY);
   await follow(4, MESH);
-  await plane.settled();
+  await applier.flush();
   expect([world.versions, world.saves]).toEqual([["1.5", "1.4", "1.4"], 0]);
 });

@@ -5,11 +5,11 @@
 //
 // The last good version is on disk before long and is what an agent begins with. Sockets and signatures are server-session's.
 import type { PendingStep } from "../../api/session/adoption.ts";
-import type { Manifest, SignedManifest, Unit } from "../../api/session/session.ts";
+import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import {
   type CompiledSources,
@@ -17,13 +17,13 @@ import {
   type SnapshotStore,
   type Sources,
 } from "./snapshot-store.ts";
-import { type HeldUnits, heldUnit, openSources } from "./unit-cache.ts";
-import { changeBetween, KeptManifest } from "./unit-list.ts";
+import { cachedUnit, openSources, type UnitCache } from "./unit-cache.ts";
+import { CompactManifest, changeBetween } from "./unit-list.ts";
 import {
   ABANDONED,
-  type ApartCompiler,
   compileVersion,
   PACKED_FROM_SERVICES,
+  type ThreadCompiler,
   type VersionChange,
 } from "./version-compiler.ts";
 import { portsOf, type RunningVersion, unitsIn, VersionWriter } from "./version-writer.ts";
@@ -34,11 +34,11 @@ export interface Position {
 }
 
 /** Why a version was not taken. `unit_missing`: ask for all again; the others go to the server as they are. */
-export type VersionRefusal =
+export type VersionRejection =
   | { readonly is: "unit_missing"; readonly count: number }
   | { readonly is: "refused"; readonly reasons: readonly string[] };
 
-export interface ConfigPlaneConfig {
+export interface ConfigApplierConfig {
   readonly host: string;
   /** Shared slots that compile() may hand out: [first, capacity). */
   readonly slotFirst: number;
@@ -47,12 +47,12 @@ export interface ConfigPlaneConfig {
   readonly packsFromServices?: number | undefined;
 }
 
-export interface ConfigPlaneDeps {
+export interface ConfigApplierDeps {
   readonly store: SnapshotStore;
   /** The compiler; see loadCompiler for the one that costs nothing until it is needed. */
   compile(input: CompileInput): Promise<Compiled> | Compiled;
   /** For whole compiles of large versions. */
-  readonly apart?: ApartCompiler | undefined;
+  readonly threadCompiler?: ThreadCompiler | undefined;
   /** This host's own addresses, asked at each compilation. */
   hostAddresses(): readonly string[];
   /** Zeroes slots that change hands, before the snapshot that uses them goes live. */
@@ -66,9 +66,9 @@ export interface ConfigPlaneDeps {
 
 export interface StepGate {
   /** `pending`: the version runs, and stays off the disk until keep(). */
-  judge(step: PendingStep): Promise<"settled" | "pending" | { readonly refusal: string }>;
+  evaluate(step: PendingStep): Promise<"settled" | "pending" | { readonly refusal: string }>;
   /** Called when a version from the server is served. */
-  follow(step: PendingStep | undefined): void;
+  update(step: PendingStep | undefined): void;
 }
 
 /** Keeps the compiler and all it needs out of an agent's start. */
@@ -76,13 +76,13 @@ export async function loadCompiler(input: CompileInput): Promise<Compiled> {
   return (await import("../../policy/compile/compile.ts")).compile(input);
 }
 
-type FindUnit = (hash: string) => Unit | undefined;
+type FindUnit = (hash: string) => ConfigUnit | undefined;
 
-export class ConfigPlane {
-  readonly #config: ConfigPlaneConfig;
-  readonly #deps: ConfigPlaneDeps;
-  #slots: SlotBook;
-  #ports = new PortBook();
+export class ConfigApplier {
+  readonly #config: ConfigApplierConfig;
+  readonly #deps: ConfigApplierDeps;
+  #slots: SlotAllocator;
+  #ports = new PortAllocator();
   #running: RunningVersion | undefined;
   /** Unpacked, and kept only while a caller holds them. */
   readonly #sources = new WeakMap<RunningVersion, WeakRef<Sources>>();
@@ -93,14 +93,14 @@ export class ConfigPlane {
   /** The last version without a pending step. */
   #settled: RunningVersion | undefined;
   /** Stores the running version; undefined: it has no pending step. */
-  #settle: (() => void) | undefined;
+  #persistPending: (() => void) | undefined;
   /** Versions are judged one after the other, whichever connection they came by. */
-  #turn: Promise<unknown> = Promise.resolve();
+  #queue: Promise<unknown> = Promise.resolve();
 
-  constructor(config: ConfigPlaneConfig, deps: ConfigPlaneDeps) {
+  constructor(config: ConfigApplierConfig, deps: ConfigApplierDeps) {
     this.#config = config;
     this.#deps = deps;
-    this.#slots = new SlotBook(config.slotFirst, config.slotCapacity);
+    this.#slots = new SlotAllocator(config.slotFirst, config.slotCapacity);
     this.#writer = new VersionWriter(deps);
   }
 
@@ -119,15 +119,18 @@ export class ConfigPlane {
   }
 
   /** Those of packed services too, which it unpacks for that. */
-  get slotKeys(): SlotBook["entries"] {
-    const opened = this.#running === undefined ? [] : openSources(this.#running.held);
+  get slotKeys(): SlotAllocator["entries"] {
+    const opened = this.#running === undefined ? [] : openSources(this.#running.cache);
     return [...this.#slots.entries, ...opened.flatMap(({ slots }) => slots)];
   }
 
   /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
-  follow({ manifest: signed, units }: Sources): Promise<Result<Position, VersionRefusal>> {
-    return this.#inTurn(async () => {
-      this.#deps.apart?.resume();
+  applyFromSuccessor({
+    manifest: signed,
+    units,
+  }: Sources): Promise<Result<Position, VersionRejection>> {
+    return this.#serialize(async () => {
+      this.#deps.threadCompiler?.resume();
       // The manifest does not decide it: an undone step keeps its manifest with newer units.
       if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
       const byHash = new Map(units.map((unit) => [unit.hash, unit]));
@@ -149,20 +152,24 @@ export class ConfigPlane {
     return this.#running?.manifest.parsed.units ?? [];
   }
 
-  unit(hash: string): Unit | undefined {
-    return this.#running && heldUnit(this.#running.held, hash);
+  unit(hash: string): ConfigUnit | undefined {
+    return this.#running && cachedUnit(this.#running.cache, hash);
   }
 
   /** First half of the start: serve the last good snapshot. True: there was one. */
   async bootCompiled(): Promise<boolean> {
     const stored = await this.#deps.store.loadCompiled();
     if (stored === undefined || stored.snapshot.host.name !== this.#config.host) {
-      this.#ports = new PortBook(await this.#deps.store.loadPorts());
+      this.#ports = new PortAllocator(await this.#deps.store.loadPorts());
       return false;
     }
     const { snapshot } = stored;
-    this.#slots = new SlotBook(this.#config.slotFirst, this.#config.slotCapacity, stored.slots);
-    this.#ports = new PortBook(
+    this.#slots = new SlotAllocator(
+      this.#config.slotFirst,
+      this.#config.slotCapacity,
+      stored.slots,
+    );
+    this.#ports = new PortAllocator(
       snapshot.workloads.map(({ namespace, name, outboundPort }) => [
         `${namespace}/${name}`,
         outboundPort,
@@ -178,7 +185,7 @@ export class ConfigPlane {
 
   /** Second half, off the path to the first request: the sources, compiled if the snapshot on disk was not made of them. */
   bootSources(): Promise<void> {
-    return this.#inTurn(() => this.#readSources());
+    return this.#serialize(() => this.#readSources());
   }
 
   async #readSources(): Promise<void> {
@@ -199,18 +206,22 @@ export class ConfigPlane {
   }
 
   /** True: the snapshot from disk was made of these sources, so it is the running version. */
-  #resume(signed: SignedManifest, parsed: Manifest, units: ReadonlyMap<string, Unit>): boolean {
+  #resume(
+    signed: SignedManifest,
+    parsed: Manifest,
+    units: ReadonlyMap<string, ConfigUnit>,
+  ): boolean {
     const { manifestHash, packed } = this.#booted ?? {};
     const snapshot = this.#snapshot;
     this.#booted = undefined;
     if (snapshot === undefined || manifestHash !== hashOfManifest(signed)) return false;
-    const manifest = new KeptManifest(signed, parsed);
-    const core = packed?.core.map((hash) => [hash, units.get(hash) as Unit] as const);
-    const held: HeldUnits = { core: core ? new Map(core) : units, parts: packed?.parts };
+    const manifest = new CompactManifest(signed, parsed);
+    const core = packed?.core.map((hash) => [hash, units.get(hash) as ConfigUnit] as const);
+    const cache: UnitCache = { core: core ? new Map(core) : units, parts: packed?.parts };
     this.#slots.forget(
       this.#slots.entries.slice(packed?.coreSlots ?? Infinity).map(([key]) => key),
     );
-    this.#running = { manifest, held, snapshot, slots: this.#slots.entries };
+    this.#running = { manifest, cache, snapshot, slots: this.#slots.entries };
     this.#settled = this.#running;
     this.#writer.resume(this.#running, manifestHash);
     return true;
@@ -221,22 +232,22 @@ export class ConfigPlane {
   accept(
     manifest: Manifest,
     signed: SignedManifest,
-    arrived: ReadonlyMap<string, Unit>,
-  ): Promise<Result<Position, VersionRefusal>> {
-    return this.#inTurn(() => this.#judge(manifest, signed, arrived));
+    arrived: ReadonlyMap<string, ConfigUnit>,
+  ): Promise<Result<Position, VersionRejection>> {
+    return this.#serialize(() => this.#accept(manifest, signed, arrived));
   }
 
-  #inTurn<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(task);
-    this.#turn = done.catch(() => undefined); // Its caller is told; the next one's turn comes all the same.
+  #serialize<T>(task: () => Promise<T>): Promise<T> {
+    const done = this.#queue.then(task);
+    this.#queue = done.catch(() => undefined); // Its caller is told; the next one's turn comes all the same.
     return done;
   }
 
-  async #judge(
+  async #accept(
     manifest: Manifest,
     signed: SignedManifest,
-    arrived: ReadonlyMap<string, Unit>,
-  ): Promise<Result<Position, VersionRefusal>> {
+    arrived: ReadonlyMap<string, ConfigUnit>,
+  ): Promise<Result<Position, VersionRejection>> {
     const running = this.position;
     if (isLower(manifest, running)) {
       const reason = `version ${manifest.epoch}.${manifest.version} is lower than ${running.epoch}.${running.version}, which runs: if the server was restored from a copy, start it once with --new-epoch`;
@@ -246,11 +257,11 @@ export class ConfigPlane {
     if (!change.ok) return change;
     const { steps } = this.#deps;
     const step = stepIn(change.value);
-    const verdict = step === undefined ? "settled" : await steps?.judge(step);
+    const verdict = step === undefined ? "settled" : await steps?.evaluate(step);
     if (typeof verdict !== "string")
       return err({ is: "refused", reasons: [verdict?.refusal ?? "this process runs no steps"] });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
-    if (accepted.ok) steps?.follow(step);
+    if (accepted.ok) steps?.update(step);
     if (accepted.ok && step !== undefined && verdict === "pending")
       await this.#storeWithout(step, manifest);
     return accepted;
@@ -277,7 +288,7 @@ export class ConfigPlane {
   }
 
   /** `find` is asked for the units that the running version lacks. */
-  #changeTo(manifest: Manifest, find: FindUnit): Result<VersionChange, VersionRefusal> {
+  #changeTo(manifest: Manifest, find: FindUnit): Result<VersionChange, VersionRejection> {
     const { added: hashes, removed } = changeBetween(this.unitHashes, manifest.units);
     const added = hashes.flatMap((hash) => find(hash) ?? []);
     if (added.length < hashes.length)
@@ -286,31 +297,31 @@ export class ConfigPlane {
   }
 
   /** Stores the running version although its step is pending. Resolves when it is on disk. */
-  async keep(): Promise<void> {
-    await this.#inTurn(async () => this.#settle?.());
+  async persist(): Promise<void> {
+    await this.#serialize(async () => this.#persistPending?.());
     await this.#writer.written();
   }
 
   /** Runs the last version without a pending step again. False: it runs already. */
   fallBack(): Promise<boolean> {
-    return this.#inTurn(async () => {
-      if (this.#settle === undefined || this.#settled === undefined) return false;
-      const { manifest, held } = this.#settled;
-      const change = this.#changeTo(manifest.parsed, (hash) => heldUnit(held, hash));
+    return this.#serialize(async () => {
+      if (this.#persistPending === undefined || this.#settled === undefined) return false;
+      const { manifest, cache } = this.#settled;
+      const change = this.#changeTo(manifest.parsed, (hash) => cachedUnit(cache, hash));
       return change.ok && (await this.#run(change.value, manifest.signed)).ok;
     });
   }
 
   /** Resolves when nothing is left to write, and the files are complete for an older agent too. */
-  settled(): Promise<void> {
+  flush(): Promise<void> {
     // Its version would go live, and to the disk, after a successor has read the files.
-    this.#deps.apart?.abandon();
+    this.#deps.threadCompiler?.abandon();
     return this.#writer.complete();
   }
 
   /** After settled(), when the successor has failed. It also ends a pending step. */
   resume(): void {
-    this.#deps.apart?.resume();
+    this.#deps.threadCompiler?.resume();
     void this.fallBack();
   }
 
@@ -318,22 +329,22 @@ export class ConfigPlane {
   async #compile(change: VersionChange, signed: SignedManifest) {
     const compiled = await compileVersion(change, {
       compile: (input) => this.#deps.compile(input),
-      apart: this.#deps.apart,
+      threadCompiler: this.#deps.threadCompiler,
       host: { name: this.#config.host, addresses: this.#deps.hostAddresses() },
       ...{ slots: this.#slots, ports: this.#ports },
       packsFromServices: this.#config.packsFromServices ?? PACKED_FROM_SERVICES,
     });
-    if (!compiled.ok) return err<VersionRefusal>({ is: "refused", reasons: compiled.error });
-    const { snapshot, held, slots, ports } = compiled.value;
-    const manifest = new KeptManifest(signed, change.manifest);
-    return ok({ slots, ports, version: { manifest, held, snapshot, slots: slots.entries } });
+    if (!compiled.ok) return err<VersionRejection>({ is: "refused", reasons: compiled.error });
+    const { snapshot, cache, slots, ports } = compiled.value;
+    const manifest = new CompactManifest(signed, change.manifest);
+    return ok({ slots, ports, version: { manifest, cache, snapshot, slots: slots.entries } });
   }
 
   async #run(
     change: VersionChange,
     signed: SignedManifest,
     isPending = false,
-  ): Promise<Result<Position, VersionRefusal>> {
+  ): Promise<Result<Position, VersionRejection>> {
     const { manifest } = change;
     const position = { epoch: manifest.epoch, version: manifest.version };
     const built = await this.#compile(change, signed);
@@ -348,16 +359,16 @@ export class ConfigPlane {
     this.#booted = undefined;
     const save = (): void => {
       this.#settled = version;
-      this.#settle = undefined;
+      this.#persistPending = undefined;
       this.#writer.write(version);
     };
-    if (isPending) this.#settle = save;
+    if (isPending) this.#persistPending = save;
     // Before any rule points to a new port; else traffic and the server's ack need not wait for the disk.
     if (hasNewPorts && !isPending) save();
     await this.#deps.onSnapshot(snapshot);
     if (!hasNewPorts && !isPending) save();
     this.#deps.log.info("running a new version", { ...position, units: manifest.units.length });
-    const closed = snapshot.closed?.map(({ document }) => document);
+    const closed = snapshot.failClosed?.map(({ document }) => document);
     if (closed !== undefined)
       this.#deps.log.warn(
         "cannot enforce all of these resources, so they refuse more than they say: upgrade this agent",
@@ -373,16 +384,17 @@ export const isLower = (a: Position, than: Position): boolean =>
   a.epoch < than.epoch || (a.epoch === than.epoch && a.version < than.version);
 
 /** True: nothing is wrong with the version. */
-export const isAbandoned = (refusal: VersionRefusal): boolean => reasonsOf(refusal) === ABANDONED;
+export const isAbandoned = (rejection: VersionRejection): boolean =>
+  reasonsOf(rejection) === ABANDONED;
 
-export const reasonsOf = (refusal: VersionRefusal): readonly string[] =>
-  refusal.is === "refused"
-    ? refusal.reasons
-    : [`${refusal.count} units of the version are missing`];
+export const reasonsOf = (rejection: VersionRejection): readonly string[] =>
+  rejection.is === "refused"
+    ? rejection.reasons
+    : [`${rejection.count} units of the version are missing`];
 
 /** Bodies are canonical JSON, so `is` comes before `step`, and no other unit need be parsed. */
 function stepIn({ added, removed, running }: VersionChange): PendingStep | undefined {
-  const unit = [...added, ...(running?.held.core.values() ?? [])].find(
+  const unit = [...added, ...(running?.cache.core.values() ?? [])].find(
     ({ hash, body }) => body.startsWith('{"is":"step"') && !removed.includes(hash),
   );
   return unit && (JSON.parse(unit.body) as { readonly step: PendingStep }).step;

@@ -5,9 +5,9 @@ import { err } from "../../base/result.ts";
 import type { ThreadPort } from "../../os/sys/thread.ts";
 import {
   ABANDONED,
-  type ApartCompiler,
   type CompileJob,
   type Outcome,
+  type ThreadCompiler,
 } from "./version-compiler.ts";
 
 type Port = ThreadPort<Outcome, CompileJob>;
@@ -19,7 +19,7 @@ export interface CompilerThreadsDeps {
 }
 
 /** For one compile at a time. */
-export class CompilerThreads implements ApartCompiler {
+export class CompilerThreads implements ThreadCompiler {
   readonly #deps: CompilerThreadsDeps;
   #settle: ((outcome: Outcome) => void) | undefined;
   #isAbandoned = false;

@@ -1,21 +1,21 @@
 // Keeps the stored sources usable after a rollback. An agent from before Telemetry takes unknown fields of a MeshConfig for guards, and denies all calls.
 // So the file holds a MeshConfig without the fields that only report traffic. The true one lies beside it, where that agent does not look.
-import type { SignedManifest, Unit } from "../../api/session/session.ts";
+import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { REPORTING_FIELDS } from "../../policy/fail-closed/enforced-fields.ts";
 
 interface Sources {
   readonly manifest: SignedManifest;
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
 }
 
 export interface StoredSources extends Sources {
   /** The true unit for each substitute's hash. A substitute has its own hash, so the server replaces it if an older agent has stored it again. */
-  readonly substituted?: readonly (readonly [hash: string, unit: Unit])[];
+  readonly substituted?: readonly (readonly [hash: string, unit: ConfigUnit])[];
 }
 
 /** Bodies are canonical JSON. */
-export const isMeshConfig = ({ body }: Unit): boolean => body.includes('"kind":"MeshConfig"');
+export const isMeshConfig = ({ body }: ConfigUnit): boolean => body.includes('"kind":"MeshConfig"');
 
 export function forOlderAgents(sources: Sources): StoredSources {
   const pairs = sources.units.filter(isMeshConfig).flatMap((unit) => {
@@ -37,10 +37,10 @@ export function forOlderAgents(sources: Sources): StoredSources {
 }
 
 /** The inverse of forOlderAgents(). */
-export const trueSources = ({ substituted = [], ...sources }: StoredSources): Sources =>
+export const originalSources = ({ substituted = [], ...sources }: StoredSources): Sources =>
   substituted.reduce((all, [hash, unit]) => replaced(all, hash, unit), sources);
 
-const replaced = ({ manifest, units }: Sources, hash: string, by: Unit): Sources => ({
+const replaced = ({ manifest, units }: Sources, hash: string, by: ConfigUnit): Sources => ({
   manifest: { ...manifest, payload: manifest.payload.replace(hash, by.hash) },
   units: units.map((unit) => (unit.hash === hash ? by : unit)),
 });

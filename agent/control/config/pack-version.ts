@@ -1,7 +1,7 @@
 // Packs the services of a compile that the core does not need, and puts them in the place of the parts that were opened for it (record 84).
 import { networksOfHosts } from "../../api/networks.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
-import type { Unit, UnitBody } from "../../api/session/session.ts";
+import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 import type { SlotDraft } from "../../policy/compile/inputs/allocators.ts";
 import { splitServices, staysInCore } from "../../policy/compile/split-services.ts";
 import { type ReachContext, reachOf } from "../../policy/compile/unit-reach.ts";
@@ -9,19 +9,19 @@ import { keysOf, labelOf, type Part } from "../../policy/lookup/snapshot-parts.t
 import type { Labels } from "../../policy/match/labels.ts";
 import { hashOfText, readRow, withRows } from "../../policy/packed-table.ts";
 import type { Snapshot, SnapshotParts } from "../../policy/snapshot.ts";
-import { type HeldParts, type HeldUnits, type OpenedSources, sourceRow } from "./unit-cache.ts";
+import { type OpenedSources, type PackedSources, sourceRow, type UnitCache } from "./unit-cache.ts";
 
 export interface PackInput {
   /** Compiled from `units`, without errors. */
   readonly snapshot: Snapshot;
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
   /** Of `units`, parsed. */
   readonly bodies: readonly UnitBody[];
   readonly slots: SlotDraft;
   /** Absent: `units` are all of the version. */
   readonly before?:
     | {
-        readonly held: HeldParts;
+        readonly cache: PackedSources;
         readonly compiled: SnapshotParts;
         readonly opened: readonly OpenedSources[];
       }
@@ -30,7 +30,7 @@ export interface PackInput {
 
 export interface PackedVersion {
   readonly snapshot: Snapshot;
-  readonly held: HeldUnits;
+  readonly cache: UnitCache;
   /** Keys of the slots that the new parts keep themselves. */
   readonly packedSlots: readonly string[];
 }
@@ -41,39 +41,39 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
   const resources = input.bodies.flatMap((body) => (body.is === "resource" ? body.resource : []));
   const { viewers, viewpoint, context } = viewOf(snapshot, resources);
   // The list of closed resources covers the whole version.
-  if (snapshot.closed !== undefined) return undefined;
-  if (before !== undefined && before.held.viewpoint !== viewpoint) return undefined;
+  if (snapshot.failClosed !== undefined) return undefined;
+  if (before !== undefined && before.cache.viewpoint !== viewpoint) return undefined;
   const groups = groupUnits(input, context);
   const split = groups && splitServices(snapshot, groups.ofServices, viewers);
   if (groups === undefined || split === undefined) return undefined;
-  const firstId = before?.held.nextId ?? 0;
-  const keyOfSlot = new Map([...input.slots.taken].map(([key, slot]) => [slot, key]));
-  const made = [...groups.parts].map(([name, sources], at) => {
+  const firstId = before?.cache.nextId ?? 0;
+  const keyOfSlot = new Map([...input.slots.allocated].map(([key, slot]) => [slot, key]));
+  const created = [...groups.parts].map(([name, sources], at) => {
     const part = split.parts.get(name) ?? NO_SERVICES;
     const slots = slotsOf(part).map((slot) => [keyOfSlot.get(slot) ?? "", slot] as const);
     return { id: (firstId + at) | 0, part, sources: { ...sources, slots } };
   });
-  const gone = (before?.opened ?? []).map(({ id }) => {
+  const replaced = (before?.opened ?? []).map(({ id }) => {
     return { id, part: (before && readRow<Part>(before.compiled.table, id)) ?? NO_SERVICES };
   });
-  const { tallies, names } = tally(before, gone, made);
+  const { tallies, names } = tally(before, replaced, created);
   const facts = (kind: string): string[] =>
     tallies.flatMap(([fact]) => (fact.startsWith(kind) ? fact.slice(kind.length) : []));
   const rowOf = ({ id, part }: Numbered) => ({ id, keys: keysOf(part), value: part });
   const parts: SnapshotParts = {
-    table: withRows(before?.compiled.table, gone.map(rowOf), made.map(rowOf)),
+    table: withRows(before?.compiled.table, replaced.map(rowOf), created.map(rowOf)),
     ...{ viewers, limited: facts("hides "), names },
     ...{ httpPorts: facts("http ").map(Number), tlsPorts: facts("tls ").map(Number) },
     // Taking a slot keeps it with its host.
     hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
   };
-  const rows = made.map(({ id, sources }) => sourceRow(id, sources));
-  const table = withRows(before?.held.table, before?.opened ?? [], rows);
-  const nextId = (firstId + made.length) | 0;
+  const rows = created.map(({ id, sources }) => sourceRow(id, sources));
+  const table = withRows(before?.cache.table, before?.opened ?? [], rows);
+  const nextId = (firstId + created.length) | 0;
   return {
     snapshot: { ...split.core, parts },
-    held: { core: groups.core, parts: { table, nextId, tallies, viewpoint } },
-    packedSlots: made.flatMap(({ sources }) => sources.slots.map(([key]) => key)),
+    cache: { core: groups.core, parts: { table, nextId, tallies, viewpoint } },
+    packedSlots: created.flatMap(({ sources }) => sources.slots.map(([key]) => key)),
   };
 }
 
@@ -90,9 +90,9 @@ function viewOf({ host, workloads }: Snapshot, resources: readonly ResourceDocum
     const { workloadSelector: by } = (spec ?? {}) as { workloadSelector?: { labels?: Labels } };
     return by === undefined ? [] : { kind, namespace, labels: by.labels ?? {} };
   });
-  const apart = selecting.filter(({ kind }) => kind !== "ServiceEntry");
+  const scoping = selecting.filter(({ kind }) => kind !== "ServiceEntry");
   const own = workloads.map(({ namespace, name, labels }) =>
-    apart.some((one) => one.namespace === namespace)
+    scoping.some((one) => one.namespace === namespace)
       ? JSON.stringify([namespace, name, labels])
       : namespace,
   );
@@ -110,16 +110,16 @@ const CORE = "*";
 
 /** Labels that one unit names belong together (union-find). Undefined: a unit refers to every service. */
 function groupUnits({ snapshot, units, bodies }: PackInput, context: ReachContext) {
-  const above = new Map<string, string>();
+  const parents = new Map<string, string>();
   const rootOf = (label: string): string => {
     let root = label;
-    for (let next = above.get(root); next !== undefined; next = above.get(root)) root = next;
-    if (root !== label) above.set(label, root);
+    for (let next = parents.get(root); next !== undefined; next = parents.get(root)) root = next;
+    if (root !== label) parents.set(label, root);
     return root;
   };
   const join = (label: string, to: string): void => {
     const [one, other] = [rootOf(label), rootOf(to)];
-    if (one !== other) above.set(one === CORE ? other : one, one === CORE ? one : other);
+    if (one !== other) parents.set(one === CORE ? other : one, one === CORE ? one : other);
   };
   const reaches = bodies.map((body) => reachOf(body, context));
   if (reaches.some(({ is }) => is === "whole")) return undefined;
@@ -129,15 +129,15 @@ function groupUnits({ snapshot, units, bodies }: PackInput, context: ReachContex
   });
   for (const service of snapshot.services)
     if (staysInCore(service)) join(labelOf(service.host), CORE);
-  const core = new Map<string, Unit>();
-  const parts = new Map<string, { labels: string[]; units: Unit[] }>();
+  const core = new Map<string, ConfigUnit>();
+  const parts = new Map<string, { labels: string[]; units: ConfigUnit[] }>();
   units.forEach((unit, at) => {
     const root = rootOf(firsts[at] ?? CORE);
     if (root === CORE) core.set(unit.hash, unit);
     else if (parts.has(root)) parts.get(root)?.units.push(unit);
     else parts.set(root, { labels: [root], units: [unit] });
   });
-  for (const label of [...above.keys()]) parts.get(rootOf(label))?.labels.push(label);
+  for (const label of [...parents.keys()]) parts.get(rootOf(label))?.labels.push(label);
   const roots = snapshot.services.map(({ host }) => rootOf(labelOf(host)));
   return { core, parts, ofServices: roots.map((root) => (parts.has(root) ? root : undefined)) };
 }
@@ -153,16 +153,20 @@ const slotsOf = ({ clusters, endpoints }: Part): number[] => [
 ];
 
 /** What is known of all parts together without opening one. */
-function tally(before: PackInput["before"], gone: readonly Numbered[], made: readonly Numbered[]) {
-  const counts = new Map(before?.held.tallies);
+function tally(
+  before: PackInput["before"],
+  replaced: readonly Numbered[],
+  created: readonly Numbered[],
+) {
+  const counts = new Map(before?.cache.tallies);
   let names = before?.compiled.names ?? 0;
   const count = (part: Part, by: 1 | -1): void => {
     for (const service of part.services)
       names = (names + by * hashOfText(service.names.join())) | 0;
     for (const fact of factsOf(part)) counts.set(fact, (counts.get(fact) ?? 0) + by);
   };
-  for (const { part } of gone) count(part, -1);
-  for (const { part } of made) count(part, 1);
+  for (const { part } of replaced) count(part, -1);
+  for (const { part } of created) count(part, 1);
   return { tallies: [...counts].filter(([, parts]) => parts > 0), names };
 }
 

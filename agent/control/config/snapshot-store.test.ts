@@ -30,16 +30,16 @@ const sources: Sources = {
 const compiled: CompiledSources = { manifestHash: "m", snapshot, slots: [["k", 5]] };
 
 let stateDir: string;
-let told: (LogFields | undefined)[];
+let logged: (LogFields | undefined)[];
 let store: DiskSnapshotStore;
 const open = (build = "1.0.0+a") =>
   new DiskSnapshotStore(
     { stateDir, build },
-    { log: { ...SILENT_LOG, error: (_message, fields) => told.push(fields) } },
+    { log: { ...SILENT_LOG, error: (_message, fields) => logged.push(fields) } },
   );
 beforeEach(() => {
   stateDir = mkdtempSync(join(root, "state-"));
-  told = [];
+  logged = [];
   store = open();
 });
 const path = (name: string): string => join(stateDir, "snapshot", name);
@@ -52,7 +52,7 @@ test("what was saved is there for the next start, for its owner alone", async ()
   expect(await open().loadSources()).toEqual(sources);
   expect(readdirSync(path("")).sort()).toEqual(["compiled.json", "sources.json"]);
   for (const name of readdirSync(path(""))) expect(statSync(path(name)).mode & 0o777).toBe(0o600);
-  expect(told).toEqual([]);
+  expect(logged).toEqual([]);
 });
 
 test("an agent of another version compiles the sources anew instead of running the old one's result", async () => {
@@ -103,8 +103,8 @@ test("a torn, a changed and an empty file are each passed over and told, whereve
     writeFileSync(path("compiled.json"), text);
     expect(await store.loadCompiled()).toBeUndefined();
   }
-  expect(told).toHaveLength(damaged.length);
-  expect(told[0]).toEqual({ path: path("compiled.json") });
+  expect(logged).toHaveLength(damaged.length);
+  expect(logged[0]).toEqual({ path: path("compiled.json") });
   expect(await store.loadSources()).toEqual(sources);
 });
 

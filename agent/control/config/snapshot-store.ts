@@ -5,11 +5,11 @@
 // In a large mesh small changes are appended to a third file, `changes.log`, a sealed line each. The next save() removes it.
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
-import type { Manifest, SignedManifest, Unit } from "../../api/session/session.ts";
+import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import {
   appendDurably,
-  readIfThere,
+  readIfExists,
   removeDrafts,
   removeDurably,
   writeDurably,
@@ -17,14 +17,14 @@ import {
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { forOlderAgents, type StoredSources, trueSources } from "./older-sources.ts";
-import type { HeldParts } from "./unit-cache.ts";
+import { forOlderAgents, originalSources, type StoredSources } from "./older-sources.ts";
+import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
 /** What the manifest of a version names, all of it. */
 export interface Sources {
   readonly manifest: SignedManifest;
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
 }
 
 export interface CompiledSources {
@@ -36,7 +36,7 @@ export interface CompiledSources {
   /** Present where the snapshot has parts. */
   readonly packed?:
     | {
-        readonly parts: HeldParts;
+        readonly parts: PackedSources;
         /** Hashes of the units in no part. */
         readonly core: readonly string[];
         /** The first so many of `slots` belong to no part. */
@@ -51,7 +51,7 @@ export interface StoredChange {
   readonly base: string;
   readonly manifest: Omit<Manifest, "units">;
   readonly pieces: readonly ListPiece[];
-  readonly added: readonly Unit[];
+  readonly added: readonly ConfigUnit[];
 }
 
 export interface SnapshotStore {
@@ -134,7 +134,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   async loadSources(): Promise<Sources | undefined> {
     if (!this.#isReadOnly) await removeDrafts(this.#directory);
     const stored = (await this.#load(SOURCES)) as StoredSources | undefined;
-    const saved = stored && trueSources(stored);
+    const saved = stored && originalSources(stored);
     if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }
@@ -144,7 +144,7 @@ export class DiskSnapshotStore implements SnapshotStore {
     const path = this.#path(CHANGES);
     const changes: StoredChange[] = [];
     try {
-      for (const line of (await readIfThere(path, STORED_BYTES_MAX))?.split("\n") ?? []) {
+      for (const line of (await readIfExists(path, STORED_BYTES_MAX))?.split("\n") ?? []) {
         const body = line.slice(line.indexOf(" ") + 1);
         if (line.startsWith(`${sha256Hex(body)} `)) changes.push(JSON.parse(body) as StoredChange);
         else if (line !== "") throw new Error("a line does not match its hash");
@@ -168,12 +168,12 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   /** The hash vouches for the shape: only save() writes these files, and they are ours alone (0600). */
-  async #load(what: Stored, ofAnyVersion = what !== COMPILED): Promise<unknown> {
-    const path = this.#path(what);
+  async #load(file: StoredFile, ofAnyVersion = file !== COMPILED): Promise<unknown> {
+    const path = this.#path(file);
     try {
-      const text = await readIfThere(path, STORED_BYTES_MAX);
+      const text = await readIfExists(path, STORED_BYTES_MAX);
       if (text === undefined) return undefined;
-      const opened = await unseal(what, text);
+      const opened = await unseal(file, text);
       if (opened === undefined) {
         this.#log.error("a stored version is damaged and passed over", { path });
         return undefined;
@@ -187,15 +187,15 @@ export class DiskSnapshotStore implements SnapshotStore {
     }
   }
 
-  #path(what: Stored | typeof CHANGES): string {
-    return join(this.#directory, what === CHANGES ? what : `${what}.json`);
+  #path(file: StoredFile | typeof CHANGES): string {
+    return join(this.#directory, file === CHANGES ? file : `${file}.json`);
   }
 }
 
 const SOURCES = "sources";
 const COMPILED = "compiled";
 const CHANGES = "changes.log";
-type Stored = typeof SOURCES | typeof COMPILED;
+type StoredFile = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
 
 /** Changes of another base are ignored: a crash, or an older agent, left them behind after a newer save. */
@@ -239,13 +239,13 @@ function withBuffers(
   };
 }
 
-function seal(what: Stored, build: string, value: unknown): string {
+function seal(what: StoredFile, build: string, value: unknown): string {
   const body = JSON.stringify(value);
   return `${FORMAT} ${what} ${sha256Hex(body)} ${build}\n${body}`;
 }
 
 async function unseal(
-  what: Stored,
+  what: StoredFile,
   text: string,
 ): Promise<{ build: string; body: string } | undefined> {
   const lineEnd = text.indexOf("\n");

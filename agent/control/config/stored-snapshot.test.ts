@@ -2,17 +2,17 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { Manifest, Unit, UnitBody } from "../../api/session/session.ts";
+import type { ConfigUnit, Manifest, UnitBody } from "../../api/session/session.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { writeHostState } from "../state/host-state.ts";
-import { ConfigPlane, loadCompiler } from "./applier.ts";
+import { ConfigApplier, loadCompiler } from "./applier.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
 import { readStoredSnapshot } from "./stored-snapshot.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "stored-snapshot-"));
 afterAll(() => rmSync(stateDir, { recursive: true }));
 
-const unitOf = (hash: string, body: UnitBody): Unit => ({ hash, body: JSON.stringify(body) });
+const unitOf = (hash: string, body: UnitBody): ConfigUnit => ({ hash, body: JSON.stringify(body) });
 const UNITS = [
   unitOf("mesh", {
     is: "mesh",
@@ -36,7 +36,7 @@ const UNITS = [
 
 /** As an agent of that build leaves the directory. */
 async function serve(build: string): Promise<void> {
-  const plane = new ConfigPlane(
+  const applier = new ConfigApplier(
     { host: "vm-1", slotFirst: 0, slotCapacity: 1_000 },
     {
       store: new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG }),
@@ -51,8 +51,8 @@ async function serve(build: string): Promise<void> {
   const manifest: Manifest = { epoch: 1, version: 7, host: "vm-1", units, issuedAtMs: 0 };
   const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
   const arrived = new Map(UNITS.map((unit) => [unit.hash, unit]));
-  expect(await plane.accept(manifest, signed, arrived)).toMatchObject({ ok: true });
-  await plane.settled();
+  expect(await applier.accept(manifest, signed, arrived)).toMatchObject({ ok: true });
+  await applier.flush();
 }
 
 test("after an upgrade and a reboot, the redirect still knows what the last good version declares", async () => {
@@ -64,9 +64,9 @@ test("after an upgrade and a reboot, the redirect still knows what the last good
   const files = (): readonly string[] =>
     readdirSync(directory).map((name) => `${name} ${readFileSync(join(directory, name), "utf8")}`);
   const before = files();
-  const ask = (build: string) =>
+  const read = (build: string) =>
     readStoredSnapshot({ stateDir, build, addresses: [] }, { log: SILENT_LOG });
-  const [same, later] = [await ask("0.1.0+old"), await ask("0.1.0+new")];
+  const [same, later] = [await read("0.1.0+old"), await read("0.1.0+new")];
   expect(same?.workloads.map(({ ports }) => ports.map(({ appPort }) => appPort))).toEqual([[8080]]);
   expect(later?.workloads).toEqual(same?.workloads ?? []);
   expect(later?.version).toBe(7);

@@ -5,7 +5,7 @@ import type { Log } from "../../base/log.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { readHostState } from "../state/host-state.ts";
-import { ConfigPlane, loadCompiler } from "./applier.ts";
+import { ConfigApplier, loadCompiler } from "./applier.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
 
 /** Undefined: the host has not joined, or its agent never had a version. */
@@ -22,7 +22,7 @@ export async function readStoredSnapshot(
   if (compiled !== undefined) return wholeSnapshot(compiled.snapshot);
   const host = await readHostState(config.stateDir);
   if (host === undefined) return undefined;
-  const plane = new ConfigPlane(
+  const applier = new ConfigApplier(
     {
       host: host.host,
       slotFirst: 0,
@@ -38,7 +38,7 @@ export async function readStoredSnapshot(
       onSnapshot() {},
     },
   );
-  await plane.bootCompiled();
-  await plane.bootSources();
-  return plane.snapshot && wholeSnapshot(plane.snapshot);
+  await applier.bootCompiled();
+  await applier.bootSources();
+  return applier.snapshot && wholeSnapshot(applier.snapshot);
 }

@@ -1,5 +1,5 @@
 // The units of a version as an agent holds them: those of the core as they came, all others packed, part by part (record 84).
-import type { Unit, UnitBody } from "../../api/session/session.ts";
+import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { reachOf } from "../../policy/compile/unit-reach.ts";
 import {
@@ -10,14 +10,14 @@ import {
   type TableRow,
 } from "../../policy/packed-table.ts";
 
-export interface HeldUnits {
+export interface UnitCache {
   /** By hash. Compiled at every change. */
-  readonly core: ReadonlyMap<string, Unit>;
+  readonly core: ReadonlyMap<string, ConfigUnit>;
   /** Absent: all units are in the core. */
-  readonly parts?: HeldParts | undefined;
+  readonly parts?: PackedSources | undefined;
 }
 
-export interface HeldParts {
+export interface PackedSources {
   /** SourcePart, under the id of the compiled part; found by labels and by the hashes of units. */
   readonly table: PackedTable;
   readonly nextId: number;
@@ -39,25 +39,25 @@ interface SourcePart {
 export interface OpenedSources {
   readonly id: number;
   readonly keys: readonly string[];
-  readonly units: readonly Unit[];
+  readonly units: readonly ConfigUnit[];
   readonly slots: readonly SlotEntry[];
 }
 
-const keysOf = (labels: readonly string[], units: readonly Unit[]): string[] => [
+const keysOf = (labels: readonly string[], units: readonly ConfigUnit[]): string[] => [
   ...labels,
   ...units.map(({ hash }) => hash),
 ];
 
 export function sourceRow(
   id: number,
-  { labels, units, slots }: Omit<SourcePart, "bodies"> & { readonly units: readonly Unit[] },
+  { labels, units, slots }: Omit<SourcePart, "bodies"> & { readonly units: readonly ConfigUnit[] },
 ): TableRow {
   const value: SourcePart = { labels, bodies: units.map(({ body }) => body), slots };
   return { id, keys: keysOf(labels, units), value };
 }
 
 /** Without `ids`: all parts. */
-export function openSources({ parts }: HeldUnits, ids?: Iterable<number>): OpenedSources[] {
+export function openSources({ parts }: UnitCache, ids?: Iterable<number>): OpenedSources[] {
   if (parts === undefined) return [];
   return [...(ids ?? idsOf(parts.table))].map((id) => {
     const { labels, bodies, slots } = readRow<SourcePart>(parts.table, id) as SourcePart;
@@ -67,23 +67,26 @@ export function openSources({ parts }: HeldUnits, ids?: Iterable<number>): Opene
 }
 
 /** Units of the core and of the opened parts, by hash. */
-export function unitsOf(held: HeldUnits, opened: readonly OpenedSources[]): Map<string, Unit> {
-  const byHash = new Map(held.core);
+export function unitsOf(
+  cache: UnitCache,
+  opened: readonly OpenedSources[],
+): Map<string, ConfigUnit> {
+  const byHash = new Map(cache.core);
   for (const { units } of opened) for (const unit of units) byHash.set(unit.hash, unit);
   return byHash;
 }
 
-export function heldUnit(held: HeldUnits, hash: string): Unit | undefined {
-  const inCore = held.core.get(hash);
-  if (inCore !== undefined || held.parts === undefined) return inCore;
-  const opened = openSources(held, idsAt(held.parts.table, hash));
+export function cachedUnit(cache: UnitCache, hash: string): ConfigUnit | undefined {
+  const inCore = cache.core.get(hash);
+  if (inCore !== undefined || cache.parts === undefined) return inCore;
+  const opened = openSources(cache, idsAt(cache.parts.table, hash));
   return opened.flatMap(({ units }) => units).find((unit) => unit.hash === hash);
 }
 
 /** Ids of the parts that must be compiled again. Undefined: all. */
-export function partsConcerned(
-  { core, parts }: HeldUnits,
-  added: readonly Unit[],
+export function affectedParts(
+  { core, parts }: UnitCache,
+  added: readonly ConfigUnit[],
   removed: readonly string[],
 ): ReadonlySet<number> | undefined {
   if (parts === undefined) return undefined;

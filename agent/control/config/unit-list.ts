@@ -44,23 +44,23 @@ const TEXT_UNITS_MAX = 1_000;
 const HASH_BYTES = 32;
 
 /** The parsed form of a manifest has a string for each unit, so it is kept only until the next garbage collection. */
-export class KeptManifest {
-  readonly #kept:
+export class CompactManifest {
+  readonly #stored:
     | SignedManifest
     | { readonly head: Omit<Manifest, "units">; readonly hashes: Buffer };
   #parsed: WeakRef<Manifest>;
 
   constructor(signed: SignedManifest, parsed: Manifest) {
     const { units, ...head } = parsed;
-    this.#kept =
+    this.#stored =
       units.length > TEXT_UNITS_MAX ? { head, hashes: Buffer.from(units.join(""), "hex") } : signed;
     this.#parsed = new WeakRef(parsed);
   }
 
   /** A long one has lost its signature. Nobody needs it, because a stored version is not verified again. */
   get signed(): SignedManifest {
-    if ("payload" in this.#kept) return this.#kept;
-    const payload = JSON.stringify({ ...this.#kept.head, units: this.parsed.units });
+    if ("payload" in this.#stored) return this.#stored;
+    const payload = JSON.stringify({ ...this.#stored.head, units: this.parsed.units });
     return { payload, signature: "", certificates: [] };
   }
 
@@ -71,8 +71,8 @@ export class KeptManifest {
   }
 
   #parse(): Manifest {
-    if ("payload" in this.#kept) return JSON.parse(this.#kept.payload) as Manifest;
-    const { head, hashes } = this.#kept;
+    if ("payload" in this.#stored) return JSON.parse(this.#stored.payload) as Manifest;
+    const { head, hashes } = this.#stored;
     const units: string[] = [];
     for (let at = 0; at < hashes.length; at += HASH_BYTES)
       units.push(hashes.toString("hex", at, at + HASH_BYTES));

@@ -5,58 +5,58 @@ import type { ResourceDocument } from "../../api/schema/document.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
+  ConfigUnit,
   Manifest,
   MeshSettings,
-  Unit,
   UnitBody,
 } from "../../api/session/session.ts";
 import { err, ok, type Problem, type Result } from "../../base/result.ts";
 import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
 import type {
-  BookChange,
-  BookState,
-  PortBook,
-  SlotBook,
+  AllocatorChange,
+  AllocatorState,
+  PortAllocator,
+  SlotAllocator,
 } from "../../policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { type HeldUnits, openSources, partsConcerned, unitsOf } from "./unit-cache.ts";
+import { affectedParts, openSources, type UnitCache, unitsOf } from "./unit-cache.ts";
 
 /** A mesh with fewer services is compiled whole at every change, and nothing of it is packed. */
 export const PACKED_FROM_SERVICES = 100;
 
 /** A whole compile of this many units takes long enough to delay gossip and names, and leaves sparse pages behind (record 87). */
-const APART_FROM_UNITS = 1_000;
+const THREAD_COMPILE_FROM_UNITS = 1_000;
 
 export interface VersionChange {
   readonly manifest: Manifest;
   /** Units that the running version lacks, and hashes of those that only it has. */
-  readonly added: readonly Unit[];
+  readonly added: readonly ConfigUnit[];
   readonly removed: readonly string[];
   /** Absent: no version runs, or its units are unknown. */
-  readonly running?: { readonly held: HeldUnits; readonly snapshot: Snapshot } | undefined;
+  readonly running?: { readonly cache: UnitCache; readonly snapshot: Snapshot } | undefined;
 }
 
 export interface CompilerDeps {
   compile(input: CompileInput): Promise<Compiled> | Compiled;
   readonly host: CompileInput["host"];
-  readonly slots: SlotBook;
-  readonly ports: PortBook;
+  readonly slots: SlotAllocator;
+  readonly ports: PortAllocator;
   readonly packsFromServices: number;
   /** Absent: this thread compiles everything. */
-  readonly apart?: ApartCompiler | undefined;
+  readonly threadCompiler?: ThreadCompiler | undefined;
 }
 
 /** A whole compile as plain data. */
 export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServices"> {
   readonly change: VersionChange;
-  readonly slots: BookState;
-  readonly ports: BookState;
+  readonly slots: AllocatorState;
+  readonly ports: AllocatorState;
 }
 
 /** The reasons of a compile that the agent's stop or upgrade ended. */
 export const ABANDONED: readonly string[] = ["the agent stopped during the compile"];
 
-export interface ApartCompiler {
+export interface ThreadCompiler {
   /** Undefined: no thread could do it. The error is ABANDONED if abandon() ended it. */
   compile(job: CompileJob): Promise<Outcome | undefined>;
   /** Ends the compile that is under way, and refuses others until resume(). */
@@ -67,10 +67,10 @@ export interface ApartCompiler {
 /** The books adopt both changes when it goes live. */
 export interface CompiledVersion {
   readonly snapshot: Snapshot;
-  readonly held: HeldUnits;
+  readonly cache: UnitCache;
   /** Without the slots of parts, which keep theirs. */
-  readonly slots: BookChange;
-  readonly ports: BookChange;
+  readonly slots: AllocatorChange;
+  readonly ports: AllocatorChange;
 }
 
 export type Outcome = Result<CompiledVersion, readonly string[]>;
@@ -78,21 +78,22 @@ export type Outcome = Result<CompiledVersion, readonly string[]>;
 /** The error lists the reasons of the refusal. */
 export async function compileVersion(change: VersionChange, deps: CompilerDeps): Promise<Outcome> {
   const { running, added, removed } = change;
-  const ids = running && partsConcerned(running.held, added, removed);
+  const ids = running && affectedParts(running.cache, added, removed);
   const partial = ids && (await compileParts(change, deps, ids));
-  const isPacked = partial?.ok === true && partial.value.held.parts !== undefined;
+  const isPacked = partial?.ok === true && partial.value.cache.parts !== undefined;
   if (isPacked) return partial;
   // A mesh that cannot be packed is compiled whole at every change. A new thread each time would cost too much.
-  const isRare = running === undefined || running.held.parts !== undefined;
-  const isLarge = change.manifest.units.length >= APART_FROM_UNITS;
-  const outcome = isRare && isLarge ? await deps.apart?.compile(jobOf(change, deps)) : undefined;
+  const isRare = running === undefined || running.cache.parts !== undefined;
+  const isLarge = change.manifest.units.length >= THREAD_COMPILE_FROM_UNITS;
+  const outcome =
+    isRare && isLarge ? await deps.threadCompiler?.compile(jobOf(change, deps)) : undefined;
   return outcome ?? compileParts(change, deps);
 }
 
 function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): CompileJob {
   const { host, packsFromServices, slots, ports } = deps;
   return {
-    change: { ...change, running: running && { held: running.held, snapshot: running.snapshot } },
+    change: { ...change, running: running && { cache: running.cache, snapshot: running.snapshot } },
     ...{ host, packsFromServices, slots: slots.state, ports: ports.state },
   };
 }
@@ -103,16 +104,16 @@ export async function compileParts(
   deps: CompilerDeps,
   ids?: ReadonlySet<number>,
 ): Promise<Outcome> {
-  const old: HeldUnits = running?.held ?? { core: new Map() };
+  const old: UnitCache = running?.cache ?? { core: new Map() };
   const opened = openSources(old, ids);
   const known = unitsOf(old, opened);
   for (const unit of added) known.set(unit.hash, unit);
-  const units: Unit[] = [];
-  for (const hash of manifest.units) if (known.has(hash)) units.push(known.get(hash) as Unit);
+  const units: ConfigUnit[] = [];
+  for (const hash of manifest.units) if (known.has(hash)) units.push(known.get(hash) as ConfigUnit);
   const bodies = units.map(({ body }) => JSON.parse(body) as UnitBody);
   const sorted = sortUnits(bodies);
   if (sorted === undefined) return err(["the version has no mesh settings"]);
-  const { strangers, ...sources } = sorted;
+  const { unknownKinds, ...sources } = sorted;
   const drafts = {
     slots: deps.slots.draft(opened.flatMap(({ slots }) => slots)),
     ports: deps.ports.draft(),
@@ -121,9 +122,9 @@ export async function compileParts(
   const compiled = await deps.compile({ epoch, version, ...sources, host: deps.host, ...drafts });
   const errors = compiled.problems.filter(({ severity }) => severity === "error");
   if (errors.length > 0) return err(errors.map(textOf));
-  const snapshot = withStrangers(compiled.snapshot, strangers);
-  const [held, parts] = [old.parts, running?.snapshot.parts];
-  const before = ids && held && parts && { held, compiled: parts, opened };
+  const snapshot = withUnknownKinds(compiled.snapshot, unknownKinds);
+  const [cache, parts] = [old.parts, running?.snapshot.parts];
+  const before = ids && cache && parts && { cache, compiled: parts, opened };
   if (before !== undefined || snapshot.services.length >= deps.packsFromServices) {
     const { packVersion } = await import("./pack-version.ts"); // small meshes never need it
     const packed = packVersion({ snapshot, units, bodies, slots: drafts.slots, before });
@@ -135,7 +136,7 @@ export async function compileParts(
   const core = new Map(units.map((unit) => [unit.hash, unit]));
   return ok({
     snapshot,
-    held: { core },
+    cache: { core },
     slots: drafts.slots.change(),
     ports: drafts.ports.change(),
   });
@@ -143,18 +144,18 @@ export async function compileParts(
 
 /** `strangers`: kinds of units that this version does not know. */
 type CompileParts = Pick<CompileInput, "mesh" | "resources" | "services" | "endpoints"> & {
-  readonly strangers: readonly string[];
+  readonly unknownKinds: readonly string[];
 };
 
 /** Nothing that guards travels in them (docs/decisions/0040-closed-forms.md), so the rest of the version is served. */
-const withStrangers = (snapshot: Snapshot, strangers: readonly string[]): Snapshot =>
-  strangers.length === 0
+const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): Snapshot =>
+  unknownKinds.length === 0
     ? snapshot
     : {
         ...snapshot,
-        closed: [
-          ...(snapshot.closed ?? []),
-          ...strangers.map((is) => ({ document: `unit ${is}`, unknown: ["is"] })),
+        failClosed: [
+          ...(snapshot.failClosed ?? []),
+          ...unknownKinds.map((is) => ({ document: `unit ${is}`, unknown: ["is"] })),
         ],
       };
 
@@ -164,7 +165,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   const resources: ResourceDocument[] = [];
   const services: CatalogService[] = [];
   const endpoints = new Map<string, readonly CatalogEndpoint[]>();
-  const strangers = new Set<string>();
+  const unknownKinds = new Set<string>();
   for (const body of bodies) {
     switch (body.is) {
       case "mesh":
@@ -182,11 +183,11 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
       case "step":
         break;
       default:
-        strangers.add(String((body as { is: unknown }).is).slice(0, 64));
+        unknownKinds.add(String((body as { is: unknown }).is).slice(0, 64));
     }
   }
-  return mesh && { mesh, resources, services, endpoints, strangers: [...strangers] };
+  return mesh && { mesh, resources, services, endpoints, unknownKinds: [...unknownKinds] };
 }
 
-const textOf = ({ place, path, reason }: Problem): string =>
-  [place, path, reason].filter((part) => part !== undefined && part !== "").join(": ");
+const textOf = ({ location, path, reason }: Problem): string =>
+  [location, path, reason].filter((part) => part !== undefined && part !== "").join(": ");

@@ -1,16 +1,16 @@
 // Brings versions to disk: one write at a time, and after it only the newest, so a burst of versions costs the disk two.
 // A change of a few parts is appended as a difference. The whole files are written again when the differences pile up, and before the agent ends.
-import type { Unit } from "../../api/session/session.ts";
+import type { ConfigUnit } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { isMeshConfig } from "./older-sources.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
-import { type HeldUnits, heldUnit, openSources, type SlotEntry, unitsOf } from "./unit-cache.ts";
-import { changeBetween, type KeptManifest } from "./unit-list.ts";
+import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";
+import { type CompactManifest, changeBetween } from "./unit-list.ts";
 
 export interface RunningVersion {
-  readonly manifest: KeptManifest;
-  readonly held: HeldUnits;
+  readonly manifest: CompactManifest;
+  readonly cache: UnitCache;
   readonly snapshot: Snapshot;
   /** Those of no part. */
   readonly slots: readonly SlotEntry[];
@@ -92,8 +92,8 @@ export class VersionWriter {
   async #append(version: RunningVersion, before: OnDisk): Promise<OnDisk | undefined> {
     const { store } = this.#deps;
     const [old, now] = [before.version, version];
-    const dictionary = now.held.parts?.table.dictionary;
-    const isSmall = dictionary !== undefined && dictionary === old.held.parts?.table.dictionary;
+    const dictionary = now.cache.parts?.table.dictionary;
+    const isSmall = dictionary !== undefined && dictionary === old.cache.parts?.table.dictionary;
     // After a crash the workloads' ports are read from the whole files.
     if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
@@ -102,7 +102,7 @@ export class VersionWriter {
     const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
     // An older agent that starts after a crash reads only the whole files.
     if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
-    const added = hashes.map((hash) => heldUnit(now.held, hash) as Unit);
+    const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
     if (!(await store.append(change))) return undefined;
     const chars = added.reduce((sum, { body }) => sum + body.length, before.chars);
@@ -110,13 +110,13 @@ export class VersionWriter {
   }
 
   async #save(version: RunningVersion): Promise<OnDisk> {
-    const { held, snapshot } = version;
+    const { cache, snapshot } = version;
     const manifest = version.manifest.signed;
-    const opened = openSources(held);
+    const opened = openSources(cache);
     const units = unitsIn(version, opened);
     const slots = [...version.slots, ...opened.flatMap((part) => part.slots)];
-    const packed = held.parts && {
-      packed: { parts: held.parts, core: [...held.core.keys()], coreSlots: version.slots.length },
+    const packed = cache.parts && {
+      packed: { parts: cache.parts, core: [...cache.core.keys()], coreSlots: version.slots.length },
     };
     const base = hashOfManifest(manifest);
     const compiled = { manifestHash: base, snapshot, slots, ...packed };
@@ -126,19 +126,19 @@ export class VersionWriter {
 }
 
 /** Bodies are canonical JSON, and these resources are always in the core. */
-const hasSecurityPolicy = ({ held }: RunningVersion, hashes: readonly string[]): boolean =>
+const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[]): boolean =>
   hashes
-    .flatMap((hash) => held.core.get(hash) ?? [])
+    .flatMap((hash) => cache.core.get(hash) ?? [])
     .some((unit) => unit.body.includes('"apiVersion":"security.istio.io/') || isMeshConfig(unit));
 
 /** All its units, in the manifest's order. */
 export function unitsIn(
   version: RunningVersion | undefined,
-  opened = version && openSources(version.held),
-): readonly Unit[] {
+  opened = version && openSources(version.cache),
+): readonly ConfigUnit[] {
   if (version === undefined) return [];
-  const byHash = unitsOf(version.held, opened ?? []);
-  return version.manifest.parsed.units.map((hash) => byHash.get(hash) as Unit);
+  const byHash = unitsOf(version.cache, opened ?? []);
+  return version.manifest.parsed.units.map((hash) => byHash.get(hash) as ConfigUnit);
 }
 
 /** As the rules name them. */

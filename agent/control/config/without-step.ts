@@ -3,26 +3,26 @@
 import type { WorkloadSpec } from "../../api/ironmesh/workload.ts";
 import { refOf } from "../../api/resource.ts";
 import type { PendingStep } from "../../api/session/adoption.ts";
-import type { Unit, UnitBody } from "../../api/session/session.ts";
+import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 
 /** `settled`: the last units without the step. Undefined: only the step differs from them, or an older server has undone it at any change. */
 export function withoutStep(
   step: PendingStep,
-  pending: readonly Unit[],
-  settled: readonly Unit[],
-): readonly Unit[] | undefined {
+  pending: readonly ConfigUnit[],
+  settled: readonly ConfigUnit[],
+): readonly ConfigUnit[] | undefined {
   if (step.content === undefined) return undefined;
   const [added, gone] = [onlyIn(pending, settled), onlyIn(settled, pending)];
   const changed = [...added, ...gone];
   const keys = new Set(changed.flatMap(({ body }) => (isOfStep(body, step) ? keyOf(body) : [])));
-  const ofStep = (some: typeof changed): readonly Unit[] =>
+  const ofStep = (some: typeof changed): readonly ConfigUnit[] =>
     some.flatMap(({ unit, body }) => (keys.has(keyOf(body)) ? unit : []));
   const [dropped, restored] = [new Set(ofStep(added)), ofStep(gone)];
   if (dropped.size + restored.length === changed.length) return undefined;
   return [...pending.filter((unit) => !dropped.has(unit)), ...restored];
 }
 
-function onlyIn(units: readonly Unit[], others: readonly Unit[]) {
+function onlyIn(units: readonly ConfigUnit[], others: readonly ConfigUnit[]) {
   const known = new Set(others.map(({ hash }) => hash));
   return units
     .filter(({ hash }) => !known.has(hash))

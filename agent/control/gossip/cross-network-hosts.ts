@@ -5,31 +5,31 @@ import type { Clock, Timer, Timers } from "../../base/clock.ts";
 export const PAUSE_MS = 5_000;
 export const PAUSE_MS_MAX = 60_000;
 
-export interface FarHostsDeps {
+export interface CrossNetworkHostsDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   onHealth(host: string, health: "up" | "silent"): void;
 }
 
-interface Lost {
+interface Ejection {
   readonly pauseMs: number;
   /** When it is tried again. */
   readonly untilMs: number;
   readonly timer: Timer;
 }
 
-export class FarHosts {
-  readonly #deps: FarHostsDeps;
-  readonly #lost = new Map<string, Lost>();
+export class CrossNetworkHosts {
+  readonly #deps: CrossNetworkHostsDeps;
+  readonly #ejected = new Map<string, Ejection>();
 
-  constructor(deps: FarHostsDeps) {
+  constructor(deps: CrossNetworkHostsDeps) {
     this.#deps = deps;
   }
 
-  lose(host: string): void {
+  markUnreachable(host: string): void {
     const { clock, timers, onHealth } = this.#deps;
     const nowMs = clock.nowMs();
-    const before = this.#lost.get(host);
+    const before = this.#ejected.get(host);
     if (before !== undefined && nowMs < before.untilMs) return; // another thread said so
     const pauseMs = before === undefined ? PAUSE_MS : Math.min(2 * before.pauseMs, PAUSE_MS_MAX);
     before?.timer.cancel();
@@ -37,20 +37,20 @@ export class FarHosts {
       onHealth(host, "up");
       this.#forgetLater(host, pauseMs);
     });
-    this.#lost.set(host, { pauseMs, untilMs: nowMs + pauseMs, timer });
+    this.#ejected.set(host, { pauseMs, untilMs: nowMs + pauseMs, timer });
     onHealth(host, "silent");
   }
 
   /** One that is not lost again by then is well. */
   #forgetLater(host: string, pauseMs: number): void {
-    const known = this.#lost.get(host);
+    const known = this.#ejected.get(host);
     if (known === undefined) return;
-    const timer = this.#deps.timers.after(pauseMs, () => this.#lost.delete(host));
-    this.#lost.set(host, { ...known, timer });
+    const timer = this.#deps.timers.after(pauseMs, () => this.#ejected.delete(host));
+    this.#ejected.set(host, { ...known, timer });
   }
 
   stop(): void {
-    for (const { timer } of this.#lost.values()) timer.cancel();
-    this.#lost.clear();
+    for (const { timer } of this.#ejected.values()) timer.cancel();
+    this.#ejected.clear();
   }
 }

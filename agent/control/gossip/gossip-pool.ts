@@ -1,18 +1,18 @@
 // This host's seat in the gossip pool, and what the pool says of others as data threads read it.
 
 import { GOSSIP_PORT } from "../../api/schema/constants.ts";
-import { type MembersAnswer, SERVER_MEMBER } from "../../api/session/gossip.ts";
+import { type MembersResponse, SERVER_MEMBER } from "../../api/session/gossip.ts";
 import type { Clock, Random, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
-import type { HeartbeatSeat } from "../../membership/neighbours.ts";
+import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
 import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import type { HeartbeatNews } from "../supervisor/thread-messages.ts";
-import { FarHosts } from "./cross-network-hosts.ts";
+import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
+import { CrossNetworkHosts } from "./cross-network-hosts.ts";
 import type { GossipSession } from "./gossip-session.ts";
-import { HostBoard, type HostHealth } from "./host-health.ts";
+import { type HostHealth, HostHealthTable } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
 
 export interface GossipPoolConfig {
@@ -38,36 +38,36 @@ export class GossipPool {
   readonly list: PoolList;
   readonly #config: GossipPoolConfig;
   readonly #deps: GossipPoolDeps;
-  readonly #hosts: HostBoard;
-  readonly #farHosts: FarHosts;
+  readonly #hosts: HostHealthTable;
+  readonly #crossNetworkHosts: CrossNetworkHosts;
   #session: GossipSession | undefined;
   #hasLeft = false;
   #ports: HeartbeatPorts | undefined;
-  readonly #heartbeats: HeartbeatSeat = {
+  readonly #heartbeats: HeartbeatEndpoint = {
     portFor: (address) => (address.includes(":") ? this.#ports?.ipv6 : this.#ports?.ipv4),
-    follow: (plan) => this.#deps.sendHeartbeats(plan),
+    update: (plan) => this.#deps.sendHeartbeats(plan),
     isNeighbour: (name) => name !== SERVER_MEMBER,
   };
 
   constructor(config: GossipPoolConfig, deps: GossipPoolDeps) {
     this.#config = config;
     this.#deps = deps;
-    this.list = new PoolList(config, { ...deps, onChange: (pool) => this.#session?.follow(pool) });
-    this.#hosts = new HostBoard(deps);
-    this.#farHosts = new FarHosts({
+    this.list = new PoolList(config, { ...deps, onChange: (pool) => this.#session?.update(pool) });
+    this.#hosts = new HostHealthTable(deps);
+    this.#crossNetworkHosts = new CrossNetworkHosts({
       ...deps,
-      onHealth: (host, health) => this.#lower(host, health),
+      onHealth: (host, health) => this.#setHealth(host, health),
     });
   }
 
-  get report(): Omit<MembersAnswer, "observer"> {
+  get report(): Omit<MembersResponse, "observer"> {
     const members = this.#session?.members ?? [];
     const unlisted = (this.#session?.size ?? 0) - members.length;
     return { members, ...(unlisted > 0 ? { unlisted } : {}) };
   }
 
-  get trouble(): GossipSession["trouble"] {
-    return this.#session?.trouble;
+  get warning(): GossipSession["warning"] {
+    return this.#session?.warning;
   }
 
   /** To be called before threads get the snapshot. */
@@ -78,7 +78,7 @@ export class GossipPool {
 
   /** Loads what join() needs. A successor does so before its predecessor falls silent. */
   async load(): Promise<typeof GossipSession> {
-    await this.list.recall();
+    await this.list.load();
     return (await import("./gossip-session.ts")).GossipSession; // not before traffic flows
   }
 
@@ -96,26 +96,26 @@ export class GossipPool {
         ...this.#deps,
         heartbeats: this.#heartbeats,
         isCalled: (host) => this.#hosts.hasEndpoints(host),
-        onHealth: (host, health) => this.#lower(host, health),
+        onHealth: (host, health) => this.#setHealth(host, health),
       },
     );
     if (this.#hasLeft) return session.stop();
     this.#session = session;
-    if (this.list.pool !== undefined) session.follow(this.list.pool);
+    if (this.list.pool !== undefined) session.update(this.list.pool);
     this.#deps.sendHeartbeats({ sent: [], awaited: [] });
   }
 
-  hearHeartbeats(news: HeartbeatNews): void {
-    if (news.is === "opened") this.#ports = news.ports;
-    this.#session?.hearHeartbeats(news);
+  onHeartbeatEvent(event: HeartbeatEvent): void {
+    if (event.is === "opened") this.#ports = event.ports;
+    this.#session?.onHeartbeatEvent(event);
   }
 
   /** Of another network, whose members are in another pool. */
-  lose(host: string): void {
-    if (!this.#hasLeft) this.#farHosts.lose(host);
+  markUnreachable(host: string): void {
+    if (!this.#hasLeft) this.#crossNetworkHosts.markUnreachable(host);
   }
 
-  #lower(host: string, health: HostHealth): void {
+  #setHealth(host: string, health: HostHealth): void {
     const { log } = this.#deps;
     const isDown = health !== "up";
     const wasDown = this.#hosts.isDown(host);
@@ -136,7 +136,7 @@ export class GossipPool {
   leave(): void {
     this.#hasLeft = true;
     this.#hosts.stop();
-    this.#farHosts.stop();
+    this.#crossNetworkHosts.stop();
     this.#session?.leave();
   }
 

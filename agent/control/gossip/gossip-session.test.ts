@@ -56,9 +56,9 @@ async function listOf(session: GossipSession, stateDir?: string): Promise<PoolLi
   const list = new PoolList(stateDir === undefined ? {} : { stateDir }, {
     timers: systemTimers(),
     log: SILENT_LOG,
-    onChange: (pool) => session.follow(pool),
+    onChange: (pool) => session.update(pool),
   });
-  await list.recall();
+  await list.load();
   return list;
 }
 
@@ -96,14 +96,14 @@ test("members find each other, one that ends without a word gets no more traffic
 }, 30_000);
 
 test("keys turn while members talk, and who has none of them is nobody", async () => {
-  const [a, b, stranger] = [await node("a"), await node("b"), await node("c")];
+  const [a, b, staleMember] = [await node("a"), await node("b"), await node("c")];
   introduce([a, b]);
   await until(() => knowsAll([a, b]));
   for (const keys of [[KEY, NEXT_KEY], [NEXT_KEY, KEY], [NEXT_KEY]]) introduce([a, b], keys);
-  stranger.list.replace({ keys: [KEY], members: [a.peer, b.peer] });
+  staleMember.list.replace({ keys: [KEY], members: [a.peer, b.peer] });
   await new Promise((resolve) => setTimeout(resolve, 1_500));
   expect(a.down.size + b.down.size).toBe(0);
-  expect(stranger.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
+  expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
 }, 30_000);
 
 test("garbage on either socket ends nothing, and a stream that announces too much is closed", async () => {
@@ -133,12 +133,12 @@ test("a port that is taken is tried again until it is free", async () => {
     random: new SeededRandom(1),
     heartbeats: undefined,
   };
-  const told: string[] = [];
+  const errors: string[] = [];
   const session = await GossipSession.open(
     { name: "c", port: b.peer.port, hasIpv6: false },
     {
       ...deps,
-      log: { ...SILENT_LOG, error: (message) => told.push(message) },
+      log: { ...SILENT_LOG, error: (message) => errors.push(message) },
       onHealth: () => undefined,
     },
   );
@@ -146,7 +146,7 @@ test("a port that is taken is tried again until it is free", async () => {
   const late = { session, list, peer: { ...b.peer, name: "c" }, down: new Set<string>() };
   open.push(late);
   introduce([a, late]);
-  expect(told).toEqual(["no part in the gossip pool for now"]);
+  expect(errors).toEqual(["no part in the gossip pool for now"]);
   b.session.stop();
   await until(() => knowsAll([a, late]));
 }, 30_000);

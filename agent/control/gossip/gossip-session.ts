@@ -1,16 +1,16 @@
 // A member of the gossip pool, in agents and config servers alike. It connects SWIM (membership/) to sockets (os/), and reports
 // which hosts are down.
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import { type MemberReport, SERVER_MEMBER } from "../../api/session/gossip.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { STREAM_BYTES_MAX } from "../../membership/codec.ts";
 import { Keyring } from "../../membership/keyring.ts";
 import type { MemberView } from "../../membership/member.ts";
-import type { HeartbeatSeat } from "../../membership/neighbours.ts";
+import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
 import { Swim } from "../../membership/swim.ts";
 import { GossipSocket } from "../../os/udp/gossip-socket.ts";
-import type { HeartbeatNews } from "../supervisor/thread-messages.ts";
+import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
 import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
 
@@ -30,7 +30,7 @@ export interface GossipDeps {
   readonly timers: Timers;
   readonly random: Random;
   readonly log: Log;
-  readonly heartbeats: HeartbeatSeat | undefined;
+  readonly heartbeats: HeartbeatEndpoint | undefined;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
   /** Traffic should, or should not, go to that host. */
@@ -53,7 +53,7 @@ export class GossipSession {
   #isStopped = false;
   #retry: Timer | undefined;
   #keys: readonly string[] | undefined;
-  #trouble: Trouble | undefined;
+  #warning: AgentWarning | undefined;
 
   /** Without its port the member is there and hears nobody: it says so once, and tries
    *  again, for whoever has the port may be the process that this one replaces. */
@@ -74,11 +74,11 @@ export class GossipSession {
         keyring: this.#keyring,
         net: {
           send: ({ address, port }, bytes) => this.#socket?.send(address, port, bytes),
-          ask: ({ address, port }, bytes, answer) =>
-            this.#socket?.ask(address, port, bytes, answer),
+          request: ({ address, port }, bytes, onReply) =>
+            this.#socket?.request(address, port, bytes, onReply),
         },
         onChange: (member) => this.#changed(member),
-        onOwnClock: (aheadMs) => this.#judgeClock(aheadMs),
+        onOwnClock: (aheadMs) => this.#onClockSkew(aheadMs),
       },
     );
   }
@@ -89,7 +89,7 @@ export class GossipSession {
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
         onDatagram: (bytes) => this.#swim.receive(bytes),
-        onQuestion: (bytes) => this.#swim.answer(bytes),
+        onRequest: (bytes) => this.#swim.respond(bytes),
       },
     );
     try {
@@ -116,7 +116,7 @@ export class GossipSession {
     this.#swim.start();
   }
 
-  follow({ keys, roster }: Pool): void {
+  update({ keys, roster }: Pool): void {
     if (keys !== this.#keys) this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
     this.#keys = keys;
     // The snapshot decides what remains of a removed member.
@@ -148,21 +148,21 @@ export class GossipSession {
   }
 
   /** Undefined: this host's clock is right, as far as the pool can tell. */
-  get trouble(): Trouble | undefined {
-    return this.#trouble;
+  get warning(): AgentWarning | undefined {
+    return this.#warning;
   }
 
   /** From whoever runs this member's end of heartbeats. */
-  hearHeartbeats(news: HeartbeatNews): void {
-    switch (news.is) {
+  onHeartbeatEvent(event: HeartbeatEvent): void {
+    switch (event.is) {
       case "opened":
         this.#swim.heartbeatsMoved();
         return;
       case "heard":
-        this.#swim.heartbeatHeard(news.name);
+        this.#swim.heartbeatReceived(event.name);
         return;
       case "missed":
-        this.#swim.heartbeatMissed(news.name);
+        this.#swim.heartbeatMissed(event.name);
         return;
       case "clock_set":
         this.#swim.clockSet();
@@ -198,10 +198,10 @@ export class GossipSession {
     this.#deps.onHealth(name, isLeaving ? "leaving" : isDown ? "silent" : "up");
   }
 
-  #judgeClock(aheadMs: number | undefined): void {
+  #onClockSkew(aheadMs: number | undefined): void {
     const { log } = this.#deps;
     if (aheadMs === undefined) {
-      this.#trouble = undefined;
+      this.#warning = undefined;
       log.info("this machine's clock is right again");
       return;
     }
@@ -211,8 +211,8 @@ export class GossipSession {
         ? "hosts refuse the certificates it signs"
         : "certificates do not hold here, and other hosts send it no traffic";
     const found = `this machine's clock is ${seconds} s ${aheadMs < 0 ? "behind" : "ahead of"} most of the mesh: ${meaning}`;
-    this.#trouble = { found, next: "set it: timedatectl set-ntp true; chronyc makestep" };
-    log.error(found, { next: this.#trouble.next });
+    this.#warning = { found, next: "set it: timedatectl set-ntp true; chronyc makestep" };
+    log.error(found, { next: this.#warning.next });
   }
 }
 

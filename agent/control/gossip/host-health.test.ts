@@ -1,8 +1,13 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { HEALTH_TURN_SLOT, HOST_LEAVING, HOSTS_DOWN_SLOT, SharedSlots } from "../../base/slots.ts";
+import {
+  HEALTH_GENERATION_SLOT,
+  HOST_LEAVING,
+  HOSTS_DOWN_SLOT,
+  SharedSlots,
+} from "../../base/slots.ts";
 import type { Endpoint } from "../../policy/clusters.ts";
-import { HostBoard, VOUCHED_MS } from "./host-health.ts";
+import { HostHealthTable, VOUCHED_MS } from "./host-health.ts";
 
 const endpoint = (host: string | undefined, hostHealth: number): Endpoint =>
   ({ host, slots: { hostHealth } }) as Partial<Endpoint> as Endpoint;
@@ -10,54 +15,54 @@ const endpoint = (host: string | undefined, hostHealth: number): Endpoint =>
 function fixture() {
   const clock = new VirtualClock();
   const slots = new SharedSlots(new ArrayBuffer(4096));
-  let told = 0;
-  const board = new HostBoard({ slots, timers: clock, onChange: () => told++ });
-  board.useSnapshot({ endpoints: [endpoint("a", 100), endpoint("a", 100), endpoint("b", 105)] });
-  return { clock, slots, board, told: () => told };
+  let changes = 0;
+  const table = new HostHealthTable({ slots, timers: clock, onChange: () => changes++ });
+  table.useSnapshot({ endpoints: [endpoint("a", 100), endpoint("a", 100), endpoint("b", 105)] });
+  return { clock, slots, table, changes: () => changes };
 }
 
 test("a host that goes down is written where threads look, once, and threads are told", () => {
-  const { slots, board, told } = fixture();
-  const [turn, before] = [slots.read(HEALTH_TURN_SLOT), told()];
-  board.set("a", "silent");
-  board.set("a", "silent");
+  const { slots, table, changes } = fixture();
+  const [generation, before] = [slots.read(HEALTH_GENERATION_SLOT), changes()];
+  table.set("a", "silent");
+  table.set("a", "silent");
   expect([slots.read(100), slots.read(105), slots.read(HOSTS_DOWN_SLOT)]).toEqual([1, 0, 1]);
-  expect(slots.read(HEALTH_TURN_SLOT)).toBe(turn + 1);
-  expect(told()).toBe(before + 1);
-  board.set("a", "up");
+  expect(slots.read(HEALTH_GENERATION_SLOT)).toBe(generation + 1);
+  expect(changes()).toBe(before + 1);
+  table.set("a", "up");
   expect([slots.read(100), slots.read(HOSTS_DOWN_SLOT)]).toEqual([0, 0]);
 });
 
 test("a host without endpoints is remembered until a snapshot gives it some", () => {
-  const { slots, board } = fixture();
-  board.set("c", "silent");
+  const { slots, table } = fixture();
+  table.set("c", "silent");
   slots.write(200, 0);
-  board.useSnapshot({ endpoints: [endpoint("c", 200), endpoint(undefined, 300)] });
+  table.useSnapshot({ endpoints: [endpoint("c", 200), endpoint(undefined, 300)] });
   expect([slots.read(200), slots.read(300)]).toEqual([1, 0]);
 });
 
 test("what a success vouched for counts for a while, then what gossip sees counts again", () => {
-  const { clock, slots, board } = fixture();
-  board.set("a", "silent");
+  const { clock, slots, table } = fixture();
+  table.set("a", "silent");
   slots.write(100, 2);
   clock.pass(VOUCHED_MS / 2);
   expect(slots.read(100)).toBe(2);
   clock.pass(VOUCHED_MS);
   expect(slots.read(100)).toBe(1);
   slots.write(100, 2);
-  board.set("a", "up");
+  table.set("a", "up");
   expect(slots.read(100)).toBe(0);
   clock.pass(3 * VOUCHED_MS);
   expect(slots.read(100)).toBe(0);
 });
 
 test("a host that asks for no traffic itself is told apart from a silent one, also when it was that before", () => {
-  const { slots, board } = fixture();
-  board.set("a", "silent");
-  board.set("a", "leaving");
+  const { slots, table } = fixture();
+  table.set("a", "silent");
+  table.set("a", "leaving");
   expect([slots.read(100), slots.read(HOSTS_DOWN_SLOT)]).toEqual([HOST_LEAVING, 1]);
-  board.useSnapshot({ endpoints: [endpoint("a", 200)] });
+  table.useSnapshot({ endpoints: [endpoint("a", 200)] });
   expect(slots.read(200)).toBe(HOST_LEAVING);
-  board.set("a", "up");
-  expect([slots.read(200), board.down]).toEqual([0, []]);
+  table.set("a", "up");
+  expect([slots.read(200), table.down]).toEqual([0, []]);
 });

@@ -2,7 +2,7 @@
 // down; this writes it where every balancer looks, also when a snapshot gives a host its slot.
 import type { Timer, Timers } from "../../base/clock.ts";
 import {
-  HEALTH_TURN_SLOT,
+  HEALTH_GENERATION_SLOT,
   HOST_DOWN,
   HOST_LEAVING,
   HOST_UP,
@@ -19,20 +19,20 @@ export const VOUCHED_MS = 10_000;
 export type HostHealth = "up" | "silent" | "leaving";
 const VALUES = { up: HOST_UP, silent: HOST_DOWN, leaving: HOST_LEAVING } as const;
 
-export interface HostBoardDeps {
+export interface HostHealthTableDeps {
   readonly slots: Slots;
   readonly timers: Timers;
   /** Data threads look at once, for what waits at a host that is down. */
   onChange(): void;
 }
 
-export class HostBoard {
-  readonly #deps: HostBoardDeps;
+export class HostHealthTable {
+  readonly #deps: HostHealthTableDeps;
   readonly #down = new Map<string, Exclude<HostHealth, "up">>();
   #slotOf = new Map<string, number>();
-  #relower: Timer | undefined;
+  #expiryTimer: Timer | undefined;
 
-  constructor(deps: HostBoardDeps) {
+  constructor(deps: HostHealthTableDeps) {
     this.#deps = deps;
   }
 
@@ -66,26 +66,26 @@ export class HostBoard {
     else this.#down.set(host, health);
     this.#write(host, VALUES[health]);
     this.#changed();
-    if (health !== "up" && this.#relower === undefined) this.#watch();
+    if (health !== "up" && this.#expiryTimer === undefined) this.#expireOverrides();
   }
 
   stop(): void {
-    this.#relower?.cancel();
+    this.#expiryTimer?.cancel();
   }
 
   /** While anybody is down: what was vouched for long ago counts no more. */
-  #watch(): void {
-    this.#relower = this.#deps.timers.after(VOUCHED_MS, () => {
-      this.#relower = undefined;
+  #expireOverrides(): void {
+    this.#expiryTimer = this.#deps.timers.after(VOUCHED_MS, () => {
+      this.#expiryTimer = undefined;
       if (this.#down.size === 0) return;
-      let lowered = 0;
+      let expired = 0;
       for (const host of this.#down.keys()) {
         const slot = this.#slotOf.get(host);
         if (slot === undefined) continue;
-        if (this.#deps.slots.exchange(slot, HOST_VOUCHED, HOST_DOWN) === HOST_VOUCHED) lowered++;
+        if (this.#deps.slots.exchange(slot, HOST_VOUCHED, HOST_DOWN) === HOST_VOUCHED) expired++;
       }
-      if (lowered > 0) this.#changed();
-      this.#watch();
+      if (expired > 0) this.#changed();
+      this.#expireOverrides();
     });
   }
 
@@ -96,7 +96,7 @@ export class HostBoard {
 
   #changed(): void {
     this.#deps.slots.write(HOSTS_DOWN_SLOT, this.#down.size);
-    this.#deps.slots.add(HEALTH_TURN_SLOT, 1);
+    this.#deps.slots.add(HEALTH_GENERATION_SLOT, 1);
     this.#deps.onChange();
   }
 }

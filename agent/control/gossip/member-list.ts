@@ -16,7 +16,7 @@ import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { Roster } from "../../membership/roster.ts";
-import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
 import { parseGossipView } from "./gossip-view.ts";
 
 export interface Pool {
@@ -43,7 +43,7 @@ export class PoolList {
   tags: PoolTags | undefined;
   readonly #path: string | undefined;
   readonly #deps: PoolListDeps;
-  #recalled: Promise<void> | undefined;
+  #loaded: Promise<void> | undefined;
   #isUnsaved = false;
   #saved: Promise<void> = Promise.resolve();
   #pause: Timer | undefined;
@@ -55,14 +55,14 @@ export class PoolList {
   }
 
   /** Reads the disk, once. A list that the server sent meanwhile wins. Never rejects. */
-  recall(): Promise<void> {
-    this.#recalled ??= this.#read().catch((cause: unknown) =>
+  load(): Promise<void> {
+    this.#loaded ??= this.#read().catch((cause: unknown) =>
       this.#deps.log.warn("the stored gossip pool is damaged; waiting for the server's", {
         path: this.#path,
         cause: String(cause),
       }),
     );
-    return this.#recalled;
+    return this.#loaded;
   }
 
   replace({ keys, members }: GossipView): void {
@@ -120,7 +120,7 @@ export class PoolList {
     const { pool, tags } = this;
     if (!this.#isUnsaved || pool === undefined || this.#path === undefined) return;
     this.#isUnsaved = false;
-    const members = pool.roster.entries.map(({ place: _, ...member }) => member);
+    const members = pool.roster.entries.map(({ ringPosition: _, ...member }) => member);
     await writeDurably(this.#path, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`).catch(
       (cause: unknown) =>
         this.#deps.log.warn("the gossip pool is not on disk: a restart waits for the server", {
@@ -130,7 +130,7 @@ export class PoolList {
   }
 
   async #read(): Promise<void> {
-    const text = this.#path && (await readIfThere(this.#path, FILE_BYTES_MAX));
+    const text = this.#path && (await readIfExists(this.#path, FILE_BYTES_MAX));
     if (!text || this.pool !== undefined) return;
     const stored = JSON.parse(text) as { readonly tags?: Partial<PoolTags> };
     const view = parseGossipView(stored);

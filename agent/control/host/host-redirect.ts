@@ -12,7 +12,7 @@ import { NetfilterStandby } from "../../os/netlink/netfilter-timer.ts";
 import { hostRunner, loggedRunner } from "../../os/process/exec.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { DnsLease } from "../../redirect/dns-lease.ts";
-import { RedirectKeeper, type RedirectKeeperDeps } from "../../redirect/reconciler.ts";
+import { RedirectReconciler, type RedirectReconcilerDeps } from "../../redirect/reconciler.ts";
 import { type RedirectSettings, WITHHELD } from "../../redirect/redirect-input.ts";
 import { ResolvedCache } from "../../redirect/resolved-cache.ts";
 import {
@@ -37,7 +37,7 @@ export class HostRedirect {
   readonly #options: AgentOptions;
   #resolvers: readonly string[];
   readonly #deps: { readonly timers: Timers; readonly log: Log };
-  readonly #keeper: RedirectKeeper;
+  readonly #reconciler: RedirectReconciler;
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
   #lease: DnsLease | undefined;
@@ -47,13 +47,13 @@ export class HostRedirect {
   constructor(
     options: AgentOptions,
     facts: HostRedirectFacts,
-    deps: Pick<RedirectKeeperDeps, "timers" | "log" | "redirectedCalls" | "owners">,
+    deps: Pick<RedirectReconcilerDeps, "timers" | "log" | "redirectedCalls" | "owners">,
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
     this.#resolvers = facts.resolvers;
     this.#deps = deps;
-    this.#keeper = new RedirectKeeper(
+    this.#reconciler = new RedirectReconciler(
       {
         ...facts,
         backend: redirect === "none" ? "auto" : redirect,
@@ -76,7 +76,7 @@ export class HostRedirect {
         runner: loggedRunner(hostRunner(), deps.log),
         onRepaired: () => {
           this.#lease?.renewNow();
-          this.#resolved.empty();
+          this.#resolved.flush();
         },
       },
     );
@@ -87,8 +87,8 @@ export class HostRedirect {
   }
   /** Everything that should be redirected is. */
   get isReady(): boolean {
-    if (!this.#isWanted || this.#keeper.isWithheld) return true;
-    return this.#keeper.isApplied && this.#keeper.isIntact && this.#isCapturing;
+    if (!this.#isWanted || this.#reconciler.isWithheld) return true;
+    return this.#reconciler.isApplied && this.#reconciler.isIntact && this.#isCapturing;
   }
   /** The kernel has none of our routing rules yet: the host is new, or has just booted. */
   get isAbsent(): boolean {
@@ -96,18 +96,18 @@ export class HostRedirect {
     return routingRules === 0;
   }
   get settings(): RedirectSettings {
-    return this.#keeper.settings;
+    return this.#reconciler.settings;
   }
   get status(): AgentStatus["redirect"] {
-    const { backend, isApplied, problem, missing, conflicts, refused } = this.#keeper;
+    const { backend, isApplied, problem, missing, conflicts, refused } = this.#reconciler;
     const { mode } = this.settings;
-    const isWithheld = this.#isWanted && this.#keeper.isWithheld;
-    const isRemoved = isWithheld || (this.#isWanted && this.#keeper.isRemoved);
+    const isWithheld = this.#isWanted && this.#reconciler.isWithheld;
+    const isRemoved = isWithheld || (this.#isWanted && this.#reconciler.isRemoved);
     return {
       backend: this.#isWanted ? backend : "none",
       mode,
       isApplied: isApplied && !isRemoved,
-      ...(this.#keeper.hasFailed ? { hasFailed: true } : {}),
+      ...(this.#reconciler.hasFailed ? { hasFailed: true } : {}),
       problem: isWithheld ? WITHHELD : isRemoved ? REMOVED : problem,
       missing,
       conflicts,
@@ -116,24 +116,24 @@ export class HostRedirect {
   }
   /** For who reads the service's status. */
   get summary(): string {
-    return this.#keeper.problem ?? `redirect by ${this.#keeper.backend}`;
+    return this.#reconciler.problem ?? `redirect by ${this.#reconciler.backend}`;
   }
 
   /** Resolves when the kernel is as this snapshot wants it, or when that failed and was told. */
-  async follow(snapshot: Snapshot): Promise<void> {
+  async update(snapshot: Snapshot): Promise<void> {
     if (!this.#isWanted) return;
     if (this.#lease === undefined) await this.#takeOverLease();
-    const applied = await this.#keeper.follow(snapshot);
+    const applied = await this.#reconciler.apply(snapshot);
     if (applied.ok) {
       if (this.#isCapturing) this.#lease?.renewNow();
       this.#startLease();
-      if (this.#resolvers.length > 0) this.#resolved.follow(snapshot);
+      if (this.#resolvers.length > 0) this.#resolved.update(snapshot);
     } else this.#deps.log.error("the redirect is not as it should be", { reason: applied.error });
   }
 
   /** Another program may have changed rules, routes, users or slices. */
   hostChanged(): void {
-    this.#keeper.hostChanged();
+    this.#reconciler.hostChanged();
   }
 
   /** The rules ask a set for each family; it must be there before the lease puts a resolver into it. */
@@ -143,17 +143,17 @@ export class HostRedirect {
       this.#resolvers.some((other) => other.includes(":") === one.includes(":"));
     const hasSets = resolvers.every(hadFamily);
     this.#resolvers = resolvers;
-    const applied = await this.#keeper.useResolvers(resolvers, hasSets);
+    const applied = await this.#reconciler.useResolvers(resolvers, hasSets);
     if (!applied.ok)
       this.#deps.log.error("failed to redirect names to the agent", { reason: applied.error });
     else if (this.#isCapturing) {
       this.#lease?.use(resolvers);
-      this.#resolved.empty();
+      this.#resolved.flush();
     }
   }
 
   async #takeOverLease(): Promise<void> {
-    const backend = await this.#keeper.chooseBackend();
+    const backend = await this.#reconciler.chooseBackend();
     if (!backend.ok) return; // told when the rules are applied
     this.#lease = new DnsLease(
       { backend: backend.value, resolvers: this.#resolvers },
@@ -171,23 +171,23 @@ export class HostRedirect {
   /** The rules stay: they are what keeps traffic from going in plaintext while the agent is away. Names are ordinary again, unless
    *  somebody keeps our sockets for the next agent: then their capture goes on to this process's end and a second more. */
   stop(areSocketsKept: boolean): void {
-    this.#keeper.stop();
+    this.#reconciler.stop();
     if (!areSocketsKept) this.#lease?.stop();
   }
 
   /** A successor may have other rules: nobody restores ours. */
   pause(): void {
-    this.#keeper.stop();
+    this.#reconciler.stop();
   }
 
   /** It did not succeed. */
   resume(): void {
-    this.#keeper.resume();
+    this.#reconciler.resume();
   }
 
   /** A successor keeps all of it. */
   handOver(): void {
-    this.#keeper.stop();
+    this.#reconciler.stop();
     this.#lease?.release();
   }
 }

@@ -9,25 +9,25 @@ import { REPEAT_MS, RETRY_MS, Readiness } from "./readiness.ts";
 
 function appWith(probe: ReadinessProbe) {
   const clock = new VirtualClock();
-  const told: ReadinessRequest[] = [];
-  const app = { isReady: true, asked: 0, timeoutMs: 0 };
-  const server = { isThere: true };
+  const reports: ReadinessRequest[] = [];
+  const app = { isReady: true, probes: 0, timeoutMs: 0 };
+  const server = { isReachable: true };
   const readiness = new Readiness({
     timers: clock,
     log: SILENT_LOG,
-    ask: async (_, timeoutMs) => {
-      app.asked++;
+    runProbe: async (_, timeoutMs) => {
+      app.probes++;
       app.timeoutMs = timeoutMs;
       return app.isReady ? undefined : "down";
     },
-    tell: async (request) => {
-      if (!server.isThere) return err({ is: "unreachable", reason: "" });
-      told.push(request);
+    report: async (request) => {
+      if (!server.isReachable) return err({ is: "unreachable", reason: "" });
+      reports.push(request);
       return ok({});
     },
   });
-  const follow = (...workloads: object[]) =>
-    readiness.follow({ workloads: workloads as unknown as Snapshot["workloads"] });
+  const update = (...workloads: object[]) =>
+    readiness.update({ workloads: workloads as unknown as Snapshot["workloads"] });
   /** Lets promises settle between the seconds. */
   const pass = async (seconds: number) => {
     for (let i = 0; i < seconds * 10; i++) {
@@ -35,8 +35,8 @@ function appWith(probe: ReadinessProbe) {
       for (let j = 0; j < 10; j++) await Promise.resolve();
     }
   };
-  follow({ namespace: "default", name: "web", probe });
-  return { app, server, told, follow, pass, readiness };
+  update({ namespace: "default", name: "web", probe });
+  return { app, server, reports, update, pass, readiness };
 }
 const READY = { ready: ["default/web"], unready: [] };
 const UNREADY = { ready: [], unready: ["default/web"] };
@@ -44,49 +44,49 @@ const tcpSocket = { port: 80 };
 
 test("thresholds, delay, period and time-out are those of the probe", async () => {
   const times = { initialDelaySeconds: 3, periodSeconds: 2, timeoutSeconds: 4 };
-  const { app, told, pass } = appWith({
+  const { app, reports, pass } = appWith({
     tcpSocket,
     ...times,
     successThreshold: 2,
     failureThreshold: 2,
   });
   await pass(2.5);
-  expect(app.asked).toBe(0);
+  expect(app.probes).toBe(0);
   await pass(1);
-  expect([app.asked, app.timeoutMs, told]).toEqual([1, 4_000, []]);
+  expect([app.probes, app.timeoutMs, reports]).toEqual([1, 4_000, []]);
   await pass(2);
-  expect(told).toEqual([READY]);
+  expect(reports).toEqual([READY]);
   app.isReady = false;
   await pass(2);
-  expect(told).toEqual([READY]);
+  expect(reports).toEqual([READY]);
   await pass(2);
-  expect(told).toEqual([READY, UNREADY]);
+  expect(reports).toEqual([READY, UNREADY]);
 });
 
 test("without numbers it is asked every 10 s, ready at once and not ready after three failures", async () => {
-  const { app, told, pass, readiness } = appWith({ tcpSocket });
+  const { app, reports, pass, readiness } = appWith({ tcpSocket });
   await pass(0.5);
-  expect([app.asked, app.timeoutMs, told]).toEqual([1, 1_000, [READY]]);
+  expect([app.probes, app.timeoutMs, reports]).toEqual([1, 1_000, [READY]]);
   app.isReady = false;
   await pass(20);
-  expect([told, readiness.troubles]).toEqual([[READY], []]);
+  expect([reports, readiness.warnings]).toEqual([[READY], []]);
   await pass(10);
-  expect(told).toEqual([READY, UNREADY]);
-  expect(readiness.troubles[0]?.found).toBe("the app of default/web is not ready: down");
+  expect(reports).toEqual([READY, UNREADY]);
+  expect(readiness.warnings[0]?.found).toBe("the app of default/web is not ready: down");
 });
 
 test("what a server did not hear, or lost, is told again; so is that a workload is gone", async () => {
-  const { server, told, pass, follow, readiness } = appWith({ tcpSocket, periodSeconds: 3_600 });
-  server.isThere = false;
+  const { server, reports, pass, update, readiness } = appWith({ tcpSocket, periodSeconds: 3_600 });
+  server.isReachable = false;
   await pass(1);
-  server.isThere = true;
-  expect(told).toEqual([]);
+  server.isReachable = true;
+  expect(reports).toEqual([]);
   await pass(RETRY_MS / 1_000);
-  expect(told).toEqual([READY]);
+  expect(reports).toEqual([READY]);
   await pass(REPEAT_MS / 1_000);
-  expect(told).toEqual([READY, READY]);
-  follow();
+  expect(reports).toEqual([READY, READY]);
+  update();
   await pass(1);
-  expect(told.at(-1)).toEqual(UNREADY);
+  expect(reports.at(-1)).toEqual(UNREADY);
   readiness.stop();
 });

@@ -2,14 +2,14 @@
 // leave out the endpoints that are not.
 
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import type { ReadinessRequest } from "../../api/session/session.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Result } from "../../base/result.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { RequestFailure } from "../client/server-client.ts";
-import type { AskApp } from "./run-probe.ts";
+import type { RunProbe } from "./run-probe.ts";
 
 export const RETRY_MS = 5_000;
 /** A server may have lost what it was told. */
@@ -18,25 +18,25 @@ export const REPEAT_MS = 600_000;
 export interface ReadinessDeps {
   readonly timers: Timers;
   readonly log: Log;
-  readonly ask: AskApp;
-  tell(request: ReadinessRequest): Promise<Result<unknown, RequestFailure>>;
+  readonly runProbe: RunProbe;
+  report(request: ReadinessRequest): Promise<Result<unknown, RequestFailure>>;
 }
 
 export class Readiness {
   readonly #deps: ReadinessDeps;
-  readonly #watches = new Map<string, AppWatch>();
+  readonly #probers = new Map<string, AppProber>();
   /** Gone from this host, which the server does not know yet. */
   readonly #gone = new Set<string>();
   #timer: Timer | undefined;
-  #isTelling = false;
-  #hasNews = false;
+  #isReporting = false;
+  #hasChanges = false;
 
   constructor(deps: ReadinessDeps) {
     this.#deps = deps;
   }
 
-  get troubles(): readonly Trouble[] {
-    return [...this.#watches].flatMap(([name, { isReady, reason }]) =>
+  get warnings(): readonly AgentWarning[] {
+    return [...this.#probers].flatMap(([name, { isReady, reason }]) =>
       isReady === true || reason === undefined
         ? []
         : {
@@ -46,67 +46,67 @@ export class Readiness {
     );
   }
 
-  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+  update({ workloads }: Pick<Snapshot, "workloads">): void {
     const wanted = new Map(
       workloads.flatMap(({ namespace, name, probe }) =>
         probe === undefined ? [] : [[`${namespace}/${name}`, probe]],
       ),
     );
-    for (const [name, watch] of this.#watches) {
+    for (const [name, prober] of this.#probers) {
       const probe = wanted.get(name);
-      if (probe !== undefined && watch.isOf(probe)) continue;
-      watch.stop();
-      this.#watches.delete(name);
+      if (probe !== undefined && prober.isOf(probe)) continue;
+      prober.stop();
+      this.#probers.delete(name);
       if (probe !== undefined) continue;
       this.#gone.add(name);
-      this.#news();
+      this.#onChange();
     }
     for (const [name, probe] of wanted) {
-      if (this.#watches.has(name)) continue;
+      if (this.#probers.has(name)) continue;
       this.#gone.delete(name);
-      this.#watches.set(name, new AppWatch(name, probe, this.#deps, () => this.#news()));
+      this.#probers.set(name, new AppProber(name, probe, this.#deps, () => this.#onChange()));
     }
   }
 
   stop(): void {
     this.#timer?.cancel();
-    for (const watch of this.#watches.values()) watch.stop();
-    this.#watches.clear();
+    for (const prober of this.#probers.values()) prober.stop();
+    this.#probers.clear();
   }
 
-  #news(): void {
-    this.#hasNews = true;
-    if (!this.#isTelling) void this.#tell();
+  #onChange(): void {
+    this.#hasChanges = true;
+    if (!this.#isReporting) void this.#report();
   }
 
-  async #tell(): Promise<void> {
+  async #report(): Promise<void> {
     this.#timer?.cancel();
-    this.#isTelling = true;
-    this.#hasNews = false;
+    this.#isReporting = true;
+    this.#hasChanges = false;
     const gone = [...this.#gone];
     const named = (isReady: boolean): string[] =>
-      [...this.#watches].flatMap(([name, watch]) => (watch.isReady === isReady ? name : []));
-    const told = await this.#deps.tell({
+      [...this.#probers].flatMap(([name, prober]) => (prober.isReady === isReady ? name : []));
+    const result = await this.#deps.report({
       ready: named(true),
       unready: [...named(false), ...gone],
     });
-    this.#isTelling = false;
-    if (told.ok) for (const name of gone) this.#gone.delete(name);
-    else this.#deps.log.debug("cannot tell the server which apps are ready", { ...told.error });
-    if (told.ok && this.#hasNews) void this.#tell();
-    else this.#timer = this.#deps.timers.after(waitAfter(told), () => void this.#tell());
+    this.#isReporting = false;
+    if (result.ok) for (const name of gone) this.#gone.delete(name);
+    else this.#deps.log.debug("cannot tell the server which apps are ready", { ...result.error });
+    if (result.ok && this.#hasChanges) void this.#report();
+    else this.#timer = this.#deps.timers.after(waitAfter(result), () => void this.#report());
   }
 }
 
-function waitAfter(told: Result<unknown, RequestFailure>): number {
-  if (told.ok) return REPEAT_MS;
-  return told.error.is === "too_soon" ? told.error.retryAfterMs : RETRY_MS;
+function waitAfter(result: Result<unknown, RequestFailure>): number {
+  if (result.ok) return REPEAT_MS;
+  return result.error.is === "too_soon" ? result.error.retryAfterMs : RETRY_MS;
 }
 
 const positive = (given: number | undefined, otherwise: number): number => given || otherwise;
 
 /** The app of one workload. */
-class AppWatch {
+class AppProber {
   readonly #name: string;
   readonly #probe: ReadinessProbe;
   readonly #text: string;
@@ -129,7 +129,7 @@ class AppWatch {
     this.#deps = deps;
     this.#changed = changed;
     const delayMs = (probe.initialDelaySeconds ?? 0) * 1_000;
-    this.#timer = deps.timers.after(delayMs, () => void this.#ask());
+    this.#timer = deps.timers.after(delayMs, () => void this.#runProbe());
   }
 
   isOf(probe: ReadinessProbe): boolean {
@@ -141,18 +141,18 @@ class AppWatch {
     this.#timer.cancel();
   }
 
-  async #ask(): Promise<void> {
+  async #runProbe(): Promise<void> {
     const { timeoutSeconds, periodSeconds } = this.#probe;
-    const reason = await this.#deps.ask(this.#probe, positive(timeoutSeconds, 1) * 1_000);
+    const reason = await this.#deps.runProbe(this.#probe, positive(timeoutSeconds, 1) * 1_000);
     if (this.#isStopped) return;
     this.#timer = this.#deps.timers.after(
       positive(periodSeconds, 10) * 1_000,
-      () => void this.#ask(),
+      () => void this.#runProbe(),
     );
-    this.#hear(reason);
+    this.#onResult(reason);
   }
 
-  #hear(reason: string | undefined): void {
+  #onResult(reason: string | undefined): void {
     this.reason = reason;
     const { successThreshold, failureThreshold } = this.#probe;
     this.#successes = reason === undefined ? this.#successes + 1 : 0;

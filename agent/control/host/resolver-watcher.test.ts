@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { Log } from "../../base/log.ts";
-import { type HostNames, HostNamesWatch } from "./resolver-watcher.ts";
+import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
 
 function world() {
   const clock = new VirtualClock();
   const host = { resolvers: ["10.0.0.53"], ofResolved: [] as string[], addresses: ["10.0.0.1"] };
-  const changes: HostNames[] = [];
+  const changes: HostDns[] = [];
   const errors: string[] = [];
-  const watch = new HostNamesWatch(true, {
+  const watch = new ResolverWatcher(true, {
     timers: clock,
     log: {
       warn: () => {},
@@ -27,10 +27,10 @@ function world() {
 
 test("a new resolver is answered for, and so is the former one, which programs ask that read resolv.conf only once", () => {
   const { host, changes, watch } = world();
-  watch.look();
+  watch.check();
   host.resolvers = ["192.168.7.1"];
-  watch.look();
-  watch.look();
+  watch.check();
+  watch.check();
   expect(changes).toMatchObject([
     { resolvers: ["192.168.7.1"], captured: ["192.168.7.1", "10.0.0.53"] },
   ]);
@@ -40,7 +40,7 @@ test("a host that moves from network to network is answered for at its last eigh
   const { host, changes, watch } = world();
   for (let i = 1; i <= 20; i++) {
     host.resolvers = [`192.168.${i}.1`];
-    watch.look();
+    watch.check();
   }
   expect(changes.at(-1)?.captured).toHaveLength(8);
   expect(changes.at(-1)?.captured[0]).toBe("192.168.20.1");
@@ -49,12 +49,12 @@ test("a host that moves from network to network is answered for at its last eigh
 test("a file that is empty while it is rewritten changes nothing, one that stays empty does", () => {
   const { clock, host, changes, watch } = world();
   host.resolvers = [];
-  watch.look();
+  watch.check();
   host.resolvers = ["10.0.0.53"];
   clock.pass(5_000);
   expect(changes).toEqual([]);
   host.resolvers = [];
-  watch.look();
+  watch.check();
   clock.pass(5_000);
   expect(changes).toMatchObject([{ resolvers: [], captured: ["10.0.0.53"] }]);
 });
@@ -62,25 +62,31 @@ test("a file that is empty while it is rewritten changes nothing, one that stays
 test("an IPv6 address that comes later is noticed, and a resolver at an address of this host stands in for no other", () => {
   const { host, changes, watch } = world();
   host.addresses = ["10.0.0.1", "fd00::1", "10.0.0.53"];
-  watch.look();
-  expect(changes).toMatchObject([{ standIns: [], captured: ["10.0.0.53"], hasIpv6: true }]);
+  watch.check();
+  expect(changes).toMatchObject([
+    { fallbackResolvers: [], captured: ["10.0.0.53"], hasIpv6: true },
+  ]);
 });
 
 test("where programs ask systemd-resolved without DNS, its own questions are answered too, each by the server that it asked", () => {
   const { host, changes, watch } = world();
   host.resolvers = ["127.0.0.53"];
   host.ofResolved = ["10.0.0.53", "10.8.0.1"];
-  watch.look();
+  watch.check();
   expect(changes).toMatchObject([
-    { resolvers: host.ofResolved, standIns: [], captured: ["127.0.0.53", ...host.ofResolved] },
+    {
+      resolvers: host.ofResolved,
+      fallbackResolvers: [],
+      captured: ["127.0.0.53", ...host.ofResolved],
+    },
   ]);
 });
 
 test("a resolver that cannot be answered for is told once, and those before it stay", () => {
   const { host, changes, errors, watch } = world();
   host.resolvers = ["fe80::1%eth0"];
-  watch.look();
-  watch.look();
+  watch.check();
+  watch.check();
   expect(errors).toHaveLength(1);
   expect(changes.at(-1)?.captured).toEqual(["10.0.0.53"]);
 });

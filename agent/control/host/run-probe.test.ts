@@ -4,7 +4,7 @@ import { createServer as createHttp } from "node:http";
 import { createServer as createHttp2, type ServerHttp2Stream } from "node:http2";
 import { type AddressInfo, createServer, type Server } from "node:net";
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
-import { askApp } from "./run-probe.ts";
+import { runProbe } from "./run-probe.ts";
 
 const servers: { close(): unknown }[] = [];
 afterAll(() => {
@@ -16,8 +16,8 @@ async function listen(server: Pick<Server, "listen" | "address" | "close">): Pro
   return (server.address() as AddressInfo).port;
 }
 const HOST = { address: "127.0.0.2", mayExec: true };
-const ask = (probe: ReadinessProbe, timeoutMs = 2_000, host = HOST) =>
-  askApp(probe, timeoutMs, host);
+const check = (probe: ReadinessProbe, timeoutMs = 2_000, host = HOST) =>
+  runProbe(probe, timeoutMs, host);
 const closedPort = async (): Promise<number> => {
   const server = createServer();
   const port = await listen(server);
@@ -34,7 +34,7 @@ test("httpGet: a status from 200 to 399 is ready, and the request is the one tha
       response.writeHead(Number(url.slice(1)) || 200).end();
     }),
   );
-  const get = (more: object) => ask({ httpGet: { port, ...more } });
+  const get = (more: object) => check({ httpGet: { port, ...more } });
   expect(await get({})).toBeUndefined();
   expect(await get({ path: "/302" })).toBeUndefined();
   expect(await get({ path: "/404" })).toBe("status 404");
@@ -50,49 +50,49 @@ test("httpGet: a status from 200 to 399 is ready, and the request is the one tha
 
 test("tcpSocket: a connection is ready; at the host's address where nothing listens on loopback", async () => {
   const port = await listen(createServer());
-  expect(await ask({ tcpSocket: { port } })).toBeUndefined();
-  expect(await ask({ tcpSocket: { port, host: "127.0.0.3" } })).toContain("REFUSED");
+  expect(await check({ tcpSocket: { port } })).toBeUndefined();
+  expect(await check({ tcpSocket: { port, host: "127.0.0.3" } })).toContain("REFUSED");
   const other = createServer();
   servers.push(other);
   await new Promise<void>((resolve) => void other.listen(0, "127.0.0.2", () => resolve()));
   const { port: elsewhere } = other.address() as AddressInfo;
-  expect(await ask({ tcpSocket: { port: elsewhere } })).toBeUndefined();
-  expect(await ask({ tcpSocket: { port: await closedPort() } })).toContain("REFUSED");
+  expect(await check({ tcpSocket: { port: elsewhere } })).toBeUndefined();
+  expect(await check({ tcpSocket: { port: await closedPort() } })).toContain("REFUSED");
 });
 
 test("grpc: only SERVING is ready, for the service that is asked for", async () => {
   const server = createHttp2();
   server.on("stream", (stream: ServerHttp2Stream, headers) => {
-    let asked = Buffer.alloc(0);
+    let body = Buffer.alloc(0);
     stream.on("data", (bytes: Buffer) => {
-      asked = Buffer.concat([asked, bytes]);
+      body = Buffer.concat([body, bytes]);
     });
     stream.on("end", () => {
-      const service = asked.subarray(7).toString();
+      const service = body.subarray(7).toString();
       const status = headers[":path"] === "/grpc.health.v1.Health/Check" && service !== "b" ? 1 : 2;
       stream.respond({ ":status": 200, "content-type": "application/grpc" });
       stream.end(Buffer.from([0, 0, 0, 0, 2, 8, status]));
     });
   });
   const port = await listen(server);
-  expect(await ask({ grpc: { port } })).toBeUndefined();
-  expect(await ask({ grpc: { port, service: "a" } })).toBeUndefined();
-  expect(await ask({ grpc: { port, service: "b" } })).toBe("does not say SERVING");
+  expect(await check({ grpc: { port } })).toBeUndefined();
+  expect(await check({ grpc: { port, service: "a" } })).toBeUndefined();
+  expect(await check({ grpc: { port, service: "b" } })).toBe("does not say SERVING");
 });
 
 test("exec: exit code 0 is ready; without privileges, and only where the host allows it", async () => {
-  const run = (...command: string[]) => ask({ exec: { command } });
+  const run = (...command: string[]) => check({ exec: { command } });
   expect(await run("true")).toBeUndefined();
   expect(await run("sh", "-c", "exit 3")).toBe("exit code 3");
   expect(await run("ironmesh-no-such-program")).toStartWith("exit code");
   expect(await run("grep", "-q", "NoNewPrivs:.1", "/proc/self/status")).toBeUndefined();
   expect(await run("grep", "-q", "CapAmb:.0000000000000000", "/proc/self/status")).toBeUndefined();
-  const refused = await ask({ exec: { command: ["true"] } }, 1_000, { ...HOST, mayExec: false });
+  const refused = await check({ exec: { command: ["true"] } }, 1_000, { ...HOST, mayExec: false });
   expect(refused).toContain("--exec-probes");
 });
 
 test("an app that does not answer in time is not ready", async () => {
   const port = await listen(createServer(() => {}));
-  expect(await ask({ httpGet: { port } }, 100)).toBe("no answer within 100 ms");
-  expect(await ask({ exec: { command: ["sleep", "60"] } }, 100)).toBe("no answer within 100 ms");
+  expect(await check({ httpGet: { port } }, 100)).toBe("no answer within 100 ms");
+  expect(await check({ exec: { command: ["sleep", "60"] } }, 100)).toBe("no answer within 100 ms");
 });

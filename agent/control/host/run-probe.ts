@@ -2,22 +2,22 @@
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
 
 /** Undefined: it is ready. Else why not, in a few words. */
-export type AskApp = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
+export type RunProbe = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
 
-export interface AskingHost {
+export interface ProbeHost {
   /** Of the host, as the mesh knows it. */
   readonly address: string | undefined;
   readonly mayExec: boolean;
 }
 
-type Ask = (end: AskEnd) => () => void;
+type StartProbe = (end: OnProbeEnd) => () => void;
 /** The outcome of a probe; called once. */
-type AskEnd = (reason: string | undefined) => void;
+type OnProbeEnd = (reason: string | undefined) => void;
 
-export async function askApp(
+export async function runProbe(
   probe: ReadinessProbe,
   timeoutMs: number,
-  { address, mayExec }: AskingHost,
+  { address, mayExec }: ProbeHost,
 ): Promise<string | undefined> {
   const { httpGet, tcpSocket, exec } = probe;
   if (exec !== undefined)
@@ -25,16 +25,16 @@ export async function askApp(
       ? within(timeoutMs, run(exec.command))
       : "this agent runs no programs as probes: start it with --exec-probes";
   const given = httpGet?.host ?? tcpSocket?.host;
-  const places = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
+  const addresses = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
   let reason: string | undefined;
-  for (const place of places) {
-    reason = await within(timeoutMs, overNetwork(probe, place));
+  for (const target of addresses) {
+    reason = await within(timeoutMs, overNetwork(probe, target));
     if (!REFUSED.test(reason ?? "")) break;
   }
   return reason;
 }
 
-function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string): Ask {
+function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string): StartProbe {
   if (httpGet !== undefined) return getOver(httpGet, host);
   return grpc === undefined ? connect(host, tcpSocket?.port ?? 0) : checkHealth(grpc, host);
 }
@@ -42,23 +42,23 @@ function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string)
 /** Nothing listens at that address; the app may do so at another. */
 const REFUSED = /ECONNREFUSED|ConnectionRefused/;
 
-function within(timeoutMs: number, ask: Ask): Promise<string | undefined> {
+function within(timeoutMs: number, start: StartProbe): Promise<string | undefined> {
   return new Promise((resolve) => {
     let stop: (() => void) | undefined;
     const timer = setTimeout(() => end(`no answer within ${timeoutMs} ms`), timeoutMs);
-    const end: AskEnd = (reason) => {
+    const end: OnProbeEnd = (reason) => {
       clearTimeout(timer);
       resolve(reason);
       stop?.();
     };
-    stop = ask(end);
+    stop = start(end);
   });
 }
 
 const reasonOf = (error: NodeJS.ErrnoException): string => error.code ?? error.message;
 
 const connect =
-  (host: string, port: number): Ask =>
+  (host: string, port: number): StartProbe =>
   (end) => {
     const socket = process.getBuiltinModule("node:net").connect({ host, port });
     socket.on("connect", () => end(undefined)).on("error", (error) => end(reasonOf(error)));
@@ -66,9 +66,9 @@ const connect =
   };
 
 const getOver =
-  (asked: NonNullable<ReadinessProbe["httpGet"]>, hostname: string): Ask =>
+  (httpGet: NonNullable<ReadinessProbe["httpGet"]>, hostname: string): StartProbe =>
   (end) => {
-    const { port, path = "/", scheme, httpHeaders = [] } = asked;
+    const { port, path = "/", scheme, httpHeaders = [] } = httpGet;
     const headers = new Map([["user-agent", "ironmesh-probe"]]);
     for (const { name, value = "" } of httpHeaders) headers.set(name.toLowerCase(), value);
     const { request } = process.getBuiltinModule(scheme === "HTTPS" ? "node:https" : "node:http");
@@ -93,7 +93,7 @@ function healthRequest(service: string): Buffer {
 const SERVING = Buffer.from([0, 0, 0, 0, 2, 0x08, 1]);
 
 const checkHealth =
-  ({ port, service = "" }: NonNullable<ReadinessProbe["grpc"]>, host: string): Ask =>
+  ({ port, service = "" }: NonNullable<ReadinessProbe["grpc"]>, host: string): StartProbe =>
   (end) => {
     const authority = host.includes(":") ? `[${host}]` : host;
     const session = process.getBuiltinModule("node:http2").connect(`http://${authority}:${port}`);
@@ -104,13 +104,13 @@ const checkHealth =
       "content-type": "application/grpc",
       te: "trailers",
     });
-    let answer = Buffer.alloc(0);
+    let response = Buffer.alloc(0);
     stream
       .on("data", (bytes: Buffer) => {
-        answer = Buffer.concat([answer, bytes]).subarray(0, 64);
+        response = Buffer.concat([response, bytes]).subarray(0, 64);
       })
       .on("error", (error) => end(reasonOf(error)))
-      .on("end", () => end(answer.equals(SERVING) ? undefined : "does not say SERVING"));
+      .on("end", () => end(response.equals(SERVING) ? undefined : "does not say SERVING"));
     stream.end(healthRequest(service));
     return () => session.destroy();
   };
@@ -119,10 +119,10 @@ const checkHealth =
 const WITHOUT_PRIVILEGES = ["setpriv", "--no-new-privs", "--ambient-caps=-all", "--inh-caps=-all"];
 
 const run =
-  (command: readonly string[]): Ask =>
+  (command: readonly string[]): StartProbe =>
   (end) => {
-    const [program = "", ...words] = [...WITHOUT_PRIVILEGES, "--", ...command];
-    const child = process.getBuiltinModule("node:child_process").spawn(program, words, {
+    const [program = "", ...args] = [...WITHOUT_PRIVILEGES, "--", ...command];
+    const child = process.getBuiltinModule("node:child_process").spawn(program, args, {
       stdio: "ignore",
       detached: true, // a group of its own, so that its children end with it
       env: { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" },

@@ -3,17 +3,17 @@ import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { OwnNetwork } from "../../os/host/network-namespaces.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import { LOOKS_FOR_NETWORK_MAX, LOOKS_FOR_TASK_MAX, TaskNetworks } from "./task-networks.ts";
+import { POLLS_FOR_NETWORK_MAX, POLLS_FOR_TASK_MAX, TaskNetworks } from "./task-networks.ts";
 
 /** One task for each entry of `kernel`, which the test changes later. */
-function follow(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
+function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
   const clock = new VirtualClock();
-  const told: ContainerNames[] = [];
+  const updates: ContainerNames[] = [];
   const networks = new TaskNetworks({
     ...{ timers: clock, read: () => kernel, cgroupOfContainer: () => undefined },
-    tell: (names) => told.push(names),
+    publish: (names) => updates.push(names),
   });
-  networks.follow({
+  networks.update({
     workloads: kernel.map((_, i) => ({
       ...{ name: `w${i}`, namespace: "shop", identity: "", serviceAccount: "", labels: {} },
       ...{ outboundPort: 15_101 + i, ports: [], authorization: { deny: [], allow: [] } },
@@ -23,13 +23,13 @@ function follow(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
       },
     })),
   });
-  return { clock, networks, last: () => told.at(-1) };
+  return { clock, networks, last: () => updates.at(-1) };
 }
 const at = (...addresses: string[]): OwnNetwork => ({ is: "bridged", addresses });
 
 test("calls of unknown addresses wait only while a task is about to start", () => {
   const kernel: OwnNetwork[] = [{ is: "absent" }];
-  const { clock, last } = follow(kernel);
+  const { clock, last } = setUp(kernel);
   expect(last()?.isLive ?? true).toBe(true);
   kernel[0] = at("10.1.0.2");
   clock.pass(1_000);
@@ -37,12 +37,12 @@ test("calls of unknown addresses wait only while a task is about to start", () =
   kernel[0] = { is: "absent" };
   clock.pass(1_000);
   expect(last()).toEqual({ containers: [], isLive: true });
-  for (let i = 0; i < LOOKS_FOR_TASK_MAX; i++) clock.pass(1_000);
+  for (let i = 0; i < POLLS_FOR_TASK_MAX; i++) clock.pass(1_000);
   expect(last()?.isLive).toBe(false);
 });
 
 test("a shared address gives no identity, and every task without one is named", () => {
-  const { networks, last } = follow([
+  const { networks, last } = setUp([
     at("10.1.0.2", "fd01::2"),
     at("10.1.0.2"),
     { is: "routed" },
@@ -59,19 +59,19 @@ test("a shared address gives no identity, and every task without one is named", 
 
 test("calls wait while CNI builds the network of a task that has a process already", () => {
   const kernel: OwnNetwork[] = [{ is: "absent" }];
-  const { clock, last } = follow(kernel);
+  const { clock, last } = setUp(kernel);
   for (const step of [{ is: "host" }, { is: "routed" }, at()] as const) {
     kernel[0] = step;
     clock.pass(1_000);
     expect(last()?.isLive ?? true).toBe(true);
   }
-  for (let i = 0; i < LOOKS_FOR_NETWORK_MAX; i++) clock.pass(1_000);
+  for (let i = 0; i < POLLS_FOR_NETWORK_MAX; i++) clock.pass(1_000);
   expect(last()?.isLive).toBe(false);
 });
 
 test("a task that joined the Docker network of another workload is named", () => {
-  const { networks, last } = follow([at("10.1.0.2"), at("10.1.0.2")], 1);
-  networks.hear({ containers: [["c0", "10.1.0.2"]], isLive: true });
+  const { networks, last } = setUp([at("10.1.0.2"), at("10.1.0.2")], 1);
+  networks.onContainers({ containers: [["c0", "10.1.0.2"]], isLive: true });
   expect(last()?.containers).toEqual([
     ["c0", "10.1.0.2"],
     ["shop/w0", "10.1.0.2"],

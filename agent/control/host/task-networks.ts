@@ -8,11 +8,11 @@ import { cgroupsOf, containersOf, mayHaveNetwork } from "../../policy/lookup/pro
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 /** Shorter than the time for which a call from an unknown address waits (agent/proxy/context/container-callers.ts). */
-const LOOK_EVERY_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 /** After this many looks, calls stop waiting for a task that does not start. */
-export const LOOKS_FOR_TASK_MAX = 600;
+export const POLLS_FOR_TASK_MAX = 600;
 /** The same for a task that has a process and no address: Mesos starts the process first, and CNI builds its network in steps. */
-export const LOOKS_FOR_NETWORK_MAX = 20;
+export const POLLS_FOR_NETWORK_MAX = 20;
 
 export interface TaskNetworksDeps {
   readonly timers: Timers;
@@ -20,7 +20,7 @@ export interface TaskNetworksDeps {
   /** Undefined: the container has an address from its runtime, or does not run. */
   cgroupOfContainer(name: string): string | undefined;
   /** To the data threads. */
-  tell(names: ContainerNames): void;
+  publish(names: ContainerNames): void;
 }
 
 type Found = OwnNetwork & { readonly name: string };
@@ -30,8 +30,8 @@ export class TaskNetworks {
   #workloads: readonly LocalWorkload[] = [];
   #ofRuntimes: ContainerNames = { containers: [], isLive: true };
   /** Looks that are left for each workload without an address, by its name and state. */
-  #looksLeft: ReadonlyMap<string, number> = new Map();
-  #told = JSON.stringify(this.#ofRuntimes);
+  #pollsLeft: ReadonlyMap<string, number> = new Map();
+  #published = JSON.stringify(this.#ofRuntimes);
   #timer: Timer | undefined;
   #isStopped = false;
   /** Workloads, as `NAMESPACE/NAME`, that the kernel shows on a bridge. */
@@ -43,14 +43,14 @@ export class TaskNetworks {
     this.#deps = deps;
   }
 
-  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+  update({ workloads }: Pick<Snapshot, "workloads">): void {
     this.#workloads = workloads.filter(mayHaveNetwork);
-    this.look();
+    this.poll();
   }
 
-  hear(ofRuntimes: ContainerNames): void {
+  onContainers(ofRuntimes: ContainerNames): void {
     this.#ofRuntimes = ofRuntimes;
-    this.look();
+    this.poll();
   }
 
   stop(): void {
@@ -59,7 +59,7 @@ export class TaskNetworks {
   }
 
   /** Also call it when the host's links change. */
-  look(): void {
+  poll(): void {
     if (this.#isStopped) return;
     this.#timer?.cancel();
     const owners = this.#workloads.flatMap((workload) => this.#ownerOf(workload) ?? []);
@@ -69,29 +69,30 @@ export class TaskNetworks {
     this.conflicts = conflicts;
     this.bridged = found.flatMap(({ name, is }) => (is === "bridged" ? name : []));
     const isAwaited = this.#awaits(found);
-    const asksRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
+    const usesRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
     const names = {
       containers: [...this.#ofRuntimes.containers, ...claims],
       isLive:
-        isAwaited || this.#workloads.length === 0 || (asksRuntimes && this.#ofRuntimes.isLive),
+        isAwaited || this.#workloads.length === 0 || (usesRuntimes && this.#ofRuntimes.isLive),
     };
     const text = JSON.stringify(names);
-    if (text !== this.#told) this.#deps.tell(names);
-    this.#told = text;
-    if (owners.length > 0) this.#timer = this.#deps.timers.after(LOOK_EVERY_MS, () => this.look());
+    if (text !== this.#published) this.#deps.publish(names);
+    this.#published = text;
+    if (owners.length > 0)
+      this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => this.poll());
   }
 
   /** Counts this look. True: some workload may get its address in a moment. */
   #awaits(found: readonly Found[]): boolean {
     const pending = found.filter((one) => one.is !== "bridged" || one.addresses.length === 0);
-    this.#looksLeft = new Map(
+    this.#pollsLeft = new Map(
       pending.map(({ name, is }) => {
         const key = `${name} ${is}`;
-        const max = is === "absent" ? LOOKS_FOR_TASK_MAX : LOOKS_FOR_NETWORK_MAX;
-        return [key, (this.#looksLeft.get(key) ?? max) - 1];
+        const max = is === "absent" ? POLLS_FOR_TASK_MAX : POLLS_FOR_NETWORK_MAX;
+        return [key, (this.#pollsLeft.get(key) ?? max) - 1];
       }),
     );
-    return [...this.#looksLeft.values()].some((left) => left >= 0);
+    return [...this.#pollsLeft.values()].some((left) => left >= 0);
   }
 
   /** Workloads by the address that a runtime gave their container. The data threads take the first, also before the kernel's claims. */

@@ -16,7 +16,7 @@ export class PkiCertificateMaker implements CertificateMaker {
   }
 
   async check(
-    asked: { readonly identity: string; readonly keyPem: string },
+    request: { readonly identity: string; readonly keyPem: string },
     certificates: readonly string[],
     roots: readonly string[],
   ): Promise<Result<{ notAfterMs: number }, string>> {
@@ -25,9 +25,9 @@ export class PkiCertificateMaker implements CertificateMaker {
     const trust = { trustDomain: this.#trustDomain, roots };
     const chain = await verifyChain(certificates, trust, this.#wallMs());
     if (!chain.ok) return err(chain.error);
-    if (chain.value !== asked.identity) return err(`it is for ${chain.value}`);
+    if (chain.value !== request.identity) return err(`it is for ${chain.value}`);
     const [leaf = ""] = certificates;
-    if (!new X509Certificate(leaf).checkPrivateKey(createPrivateKey(asked.keyPem)))
+    if (!new X509Certificate(leaf).checkPrivateKey(createPrivateKey(request.keyPem)))
       return err("it is for another key");
     return ok({ notAfterMs: readCertificate(leaf)?.notAfterMs ?? 0 });
   }

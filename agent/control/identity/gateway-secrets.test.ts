@@ -7,10 +7,10 @@ import { SILENT_LOG } from "../../base/log.ts";
 import { readChallenge } from "../../os/tls/challenge-files.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import {
+  GatewaySecrets,
   GIVEN_CHALLENGES,
   GIVEN_CREDENTIALS,
-  GivenCredentials,
-  LEFT_MS,
+  REMOVAL_DELAY_MS,
 } from "./gateway-secrets.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-given-"));
@@ -18,32 +18,34 @@ const directory = join(stateDir, GIVEN_CREDENTIALS);
 afterAll(() => rmSync(stateDir, { recursive: true }));
 
 let clock: VirtualClock;
-let given: GivenCredentials;
+let secrets: GatewaySecrets;
 beforeEach(() => {
   rmSync(directory, { recursive: true, force: true });
   clock = new VirtualClock();
-  given = new GivenCredentials(stateDir, { timers: clock, log: SILENT_LOG });
+  secrets = new GatewaySecrets(stateDir, { timers: clock, log: SILENT_LOG });
 });
 
-const hear = (credentials: Parameters<GivenCredentials["hear"]>[0]["credentials"], isLast = true) =>
-  given.hear({ type: "credentials", credentials, challenges: [], isLast });
+const receive = (
+  credentials: Parameters<GatewaySecrets["receive"]>[0]["credentials"],
+  isLast = true,
+) => secrets.receive({ type: "credentials", credentials, challenges: [], isLast });
 const read = (path: string): string => readFileSync(join(directory, path), "utf8");
 
 test("each credential is a directory whose files only the agent reads, and is replaced", async () => {
-  await hear([{ name: "shop", pair: "one", authorities: "above" }]);
+  await receive([{ name: "shop", pair: "one", authorities: "above" }]);
   expect([read("shop/tls.pem"), read("shop/ca.crt")]).toEqual(["one", "above"]);
   expect(statSync(join(directory, "shop/tls.pem")).mode & 0o777).toBe(0o600);
-  await hear([{ name: "shop", pair: "two" }]);
+  await receive([{ name: "shop", pair: "two" }]);
   expect(readdirSync(join(directory, "shop"))).toEqual(["tls.pem"]);
   expect(read("shop/tls.pem")).toBe("two");
 });
 
 test("one that is not needed any more stays for connections under way, then goes", async () => {
-  await hear([{ name: "old", pair: "x" }], false);
-  await hear([{ name: "new", pair: "y" }]);
+  await receive([{ name: "old", pair: "x" }], false);
+  await receive([{ name: "new", pair: "y" }]);
   expect(readdirSync(directory).sort()).toEqual(["new", "old"]);
-  await hear([{ name: "new", pair: "y" }]);
-  clock.pass(LEFT_MS - 1);
+  await receive([{ name: "new", pair: "y" }]);
+  clock.pass(REMOVAL_DELAY_MS - 1);
   expect(existsSync(join(directory, "old"))).toBe(true);
   clock.pass(1);
   while (existsSync(join(directory, "old"))) await new Promise((resolve) => setImmediate(resolve));
@@ -52,14 +54,14 @@ test("one that is not needed any more stays for connections under way, then goes
 
 test("answers for authorities are files that threads read, and go when they are not needed", async () => {
   const challenges = [{ token: "a-token_of-base64url", answer: "yes" }];
-  await given.hear({ type: "credentials", credentials: [], challenges, isLast: true });
-  const answerTo = (token: string) => readChallenge(join(stateDir, GIVEN_CHALLENGES), token);
-  expect(answerTo("a-token_of-base64url")).toBe("yes");
+  await secrets.receive({ type: "credentials", credentials: [], challenges, isLast: true });
+  const responseTo = (token: string) => readChallenge(join(stateDir, GIVEN_CHALLENGES), token);
+  expect(responseTo("a-token_of-base64url")).toBe("yes");
   expect(
-    ["another-token-of-them", "../given-challenges/a-token_of-base64url", ""].map(answerTo),
+    ["another-token-of-them", "../given-challenges/a-token_of-base64url", ""].map(responseTo),
   ).toEqual([undefined, undefined, undefined]);
-  await hear([]);
-  expect(answerTo("a-token_of-base64url")).toBeUndefined();
+  await receive([]);
+  expect(responseTo("a-token_of-base64url")).toBeUndefined();
 });
 
 test("names that lead elsewhere are refused at the door", () => {

@@ -4,18 +4,18 @@ import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { isMapping } from "../../api/schema/document.ts";
 import {
+  type AcmeChallenge,
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,
   CREDENTIALS_MAX,
-  type GivenChallenge,
-  type GivenCredential,
+  type HostCredential,
 } from "../../api/session/credentials.ts";
 import type { ServerMessage } from "../../api/session/session.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { namesIn, readIfThere, removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
+import { namesIn, readIfExists, removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;
 
@@ -24,55 +24,55 @@ export const GIVEN_CREDENTIALS = "given-credentials";
 /** The same for agent/os/tls/challenge-files.ts. */
 export const GIVEN_CHALLENGES = "given-challenges";
 /** Data threads may still serve a version that needs what the newest does not. */
-export const LEFT_MS = 60_000;
+export const REMOVAL_DELAY_MS = 60_000;
 /** UTF-8. */
 const FILE_BYTES_MAX = 4 * CREDENTIAL_PART_CHARS_MAX;
 
 /** Key and chain are one file, so that no thread ever finds those of different pairs. */
 const FILES = { pair: "tls.pem", authorities: "ca.crt" } as const;
 
-export interface GivenCredentialsDeps {
+export interface GatewaySecretsDeps {
   readonly timers: Timers;
   readonly log: Log;
 }
 
-export class GivenCredentials {
+export class GatewaySecrets {
   readonly #directory: string;
   readonly #challenges: string;
-  readonly #deps: GivenCredentialsDeps;
+  readonly #deps: GatewaySecretsDeps;
   /** Of messages that are not the last. */
-  #heard: GivenCredential[] = [];
-  #leaving: Timer | undefined;
+  #received: HostCredential[] = [];
+  #removalTimer: Timer | undefined;
 
-  constructor(stateDir: string, deps: GivenCredentialsDeps) {
+  constructor(stateDir: string, deps: GatewaySecretsDeps) {
     this.#directory = join(stateDir, GIVEN_CREDENTIALS);
     this.#challenges = join(stateDir, GIVEN_CHALLENGES);
     this.#deps = deps;
   }
 
   /** Resolves when all is on disk, or the log says why it is not: versions go on without it. */
-  async hear({ credentials, challenges, isLast }: CredentialsMessage): Promise<void> {
-    this.#heard.push(...credentials);
-    if (this.#heard.length > CREDENTIALS_MAX) throw new Error("credentials without end");
+  async receive({ credentials, challenges, isLast }: CredentialsMessage): Promise<void> {
+    this.#received.push(...credentials);
+    if (this.#received.length > CREDENTIALS_MAX) throw new Error("credentials without end");
     if (!isLast) return;
-    const given = this.#heard;
-    this.#heard = [];
+    const given = this.#received;
+    this.#received = [];
     for (const one of given)
-      await this.#keep(one).catch((cause: unknown) =>
+      await this.#store(one).catch((cause: unknown) =>
         this.#deps.log.error("cannot store a credential: its gateway keeps the earlier one", {
           name: one.name,
           cause: String(cause),
           next: "does the state directory's file system have room, and does the directory belong to the agent?",
         }),
       );
-    await this.#answer(challenges).catch((cause: unknown) =>
+    await this.#storeChallenges(challenges).catch((cause: unknown) =>
       this.#deps.log.error("cannot store answers for an authority: it will give no certificate", {
         cause: String(cause),
       }),
     );
     const names = new Set(given.map(({ name }) => name));
-    this.#leaving?.cancel();
-    this.#leaving = this.#deps.timers.after(LEFT_MS, () => {
+    this.#removalTimer?.cancel();
+    this.#removalTimer = this.#deps.timers.after(REMOVAL_DELAY_MS, () => {
       this.#removeOthers(names).catch((cause: unknown) =>
         this.#deps.log.warn("cannot remove credentials that this host does not need any more", {
           cause: String(cause),
@@ -82,21 +82,21 @@ export class GivenCredentials {
   }
 
   /** A new session begins with all of them. */
-  forgetParts(): void {
-    this.#heard = [];
+  discardPartial(): void {
+    this.#received = [];
   }
 
   stop(): void {
-    this.#leaving?.cancel();
+    this.#removalTimer?.cancel();
   }
 
-  async #keep(credential: GivenCredential): Promise<void> {
+  async #store(credential: HostCredential): Promise<void> {
     const { name } = credential;
     let isChanged = false;
     for (const part of ["pair", "authorities"] as const) {
       const path = join(this.#directory, name, FILES[part]);
       const text = credential[part];
-      const before = await readIfThere(path, FILE_BYTES_MAX).catch(() => "");
+      const before = await readIfExists(path, FILE_BYTES_MAX).catch(() => "");
       if (text === before) continue;
       isChanged = true;
       if (text === undefined) await removeDurably(path);
@@ -105,10 +105,11 @@ export class GivenCredentials {
     if (isChanged) this.#deps.log.info("the config server gave a credential", { name });
   }
 
-  async #answer(challenges: readonly GivenChallenge[]): Promise<void> {
+  async #storeChallenges(challenges: readonly AcmeChallenge[]): Promise<void> {
     const before = await namesIn(this.#challenges);
-    for (const { token, answer } of challenges)
-      if (!before.includes(token)) await writeDurably(join(this.#challenges, token), answer);
+    for (const { token, answer: keyAuthorization } of challenges)
+      if (!before.includes(token))
+        await writeDurably(join(this.#challenges, token), keyAuthorization);
     const tokens = challenges.map(({ token }) => token);
     for (const token of before.filter((one) => !tokens.includes(one)))
       await removeDurably(join(this.#challenges, token));
@@ -130,7 +131,7 @@ export function parseCredentials(message: {
   const { credentials, challenges, isLast } = message;
   if (!Array.isArray(credentials) || credentials.length > CREDENTIALS_MAX)
     return err("too many credentials at once");
-  const parsed: GivenCredential[] = [];
+  const parsed: HostCredential[] = [];
   for (const one of credentials) {
     const { name, pair, authorities } = isMapping(one) ? one : {};
     if (typeof name !== "string" || !CREDENTIAL_NAME.test(name))
@@ -141,7 +142,7 @@ export function parseCredentials(message: {
   if (
     !Array.isArray(challenges) ||
     challenges.length > CHALLENGES_MAX ||
-    !challenges.every(isAnswer)
+    !challenges.every(isChallenge)
   )
     return err("challenges that are none");
   return ok({ type: "credentials", credentials: parsed, challenges, isLast: isLast === true });
@@ -149,15 +150,15 @@ export function parseCredentials(message: {
 
 /** A certificate has 100 names at most. */
 const CHALLENGES_MAX = 1_000;
-const ANSWER_CHARS_MAX = 1_024;
+const KEY_AUTHORIZATION_CHARS_MAX = 1_024;
 
-function isAnswer(value: unknown): value is GivenChallenge {
-  const { token, answer } = isMapping(value) ? value : {};
+function isChallenge(value: unknown): value is AcmeChallenge {
+  const { token, answer: keyAuthorization } = isMapping(value) ? value : {};
   return (
     typeof token === "string" &&
     CHALLENGE_TOKEN.test(token) &&
-    typeof answer === "string" &&
-    answer.length <= ANSWER_CHARS_MAX
+    typeof keyAuthorization === "string" &&
+    keyAuthorization.length <= KEY_AUTHORIZATION_CHARS_MAX
   );
 }
 

@@ -5,13 +5,13 @@ import { parseSpiffeId } from "../../api/schema/spiffe.ts";
 import type { Log } from "../../base/log.ts";
 import {
   namesIn,
-  readIfThere,
+  readIfExists,
   removeDrafts,
   removeDurably,
   writeDurably,
 } from "../../os/files/atomic-file.ts";
 
-export interface HeldIdentity {
+export interface IssuedIdentity {
   readonly identity: string;
   /** PEM, leaf first. */
   readonly certificates: readonly string[];
@@ -23,8 +23,8 @@ export interface HeldIdentity {
 }
 
 export interface IdentityFiles {
-  load(): Promise<readonly HeldIdentity[]>;
-  write(held: HeldIdentity): Promise<void>;
+  load(): Promise<readonly IssuedIdentity[]>;
+  write(issued: IssuedIdentity): Promise<void>;
   remove(identity: string): Promise<void>;
 }
 
@@ -39,28 +39,31 @@ export class DiskIdentityFiles implements IdentityFiles {
     this.#log = deps.log;
   }
 
-  async load(): Promise<readonly HeldIdentity[]> {
+  async load(): Promise<readonly IssuedIdentity[]> {
     await removeDrafts(this.#directory);
-    const found: HeldIdentity[] = [];
+    const found: IssuedIdentity[] = [];
     for (const name of await namesIn(this.#directory)) {
       if (!name.endsWith(".json")) continue;
-      const held = await this.#read(join(this.#directory, name));
-      if (held !== undefined && fileOf(held.identity) === name) found.push(held);
+      const issued = await this.#read(join(this.#directory, name));
+      if (issued !== undefined && fileOf(issued.identity) === name) found.push(issued);
       else this.#log.error("a stored identity is damaged and asked for anew", { file: name });
     }
     return found;
   }
 
-  write(held: HeldIdentity): Promise<void> {
-    return writeDurably(join(this.#directory, fileOf(held.identity)), `${JSON.stringify(held)}\n`);
+  write(issued: IssuedIdentity): Promise<void> {
+    return writeDurably(
+      join(this.#directory, fileOf(issued.identity)),
+      `${JSON.stringify(issued)}\n`,
+    );
   }
 
   remove(identity: string): Promise<void> {
     return removeDurably(join(this.#directory, fileOf(identity)));
   }
 
-  async #read(path: string): Promise<HeldIdentity | undefined> {
-    const text = (await readIfThere(path, FILE_BYTES_MAX)) ?? "";
+  async #read(path: string): Promise<IssuedIdentity | undefined> {
+    const text = (await readIfExists(path, FILE_BYTES_MAX)) ?? "";
     try {
       return checked(JSON.parse(text));
     } catch {
@@ -76,7 +79,7 @@ function fileOf(identity: string): string {
   return `${id.value.namespace}@${id.value.serviceAccount}.json`;
 }
 
-function checked(value: unknown): HeldIdentity | undefined {
+function checked(value: unknown): IssuedIdentity | undefined {
   const { identity, certificates, keyPem, issuedAtMs, notAfterMs } = (value ?? {}) as {
     [name: string]: unknown;
   };

@@ -7,8 +7,8 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { TrustBundle } from "../../pki/trust-bundle.ts";
 import { createRoot } from "../../pki/x509.ts";
 import type { RequestFailure } from "../client/server-client.ts";
-import { IdentityKeeper, RETRY_MAX_MS } from "./identity.ts";
-import type { HeldIdentity } from "./identity-files.ts";
+import { CertificateRenewer, RETRY_MAX_MS } from "./identity.ts";
+import type { IssuedIdentity } from "./identity-files.ts";
 
 const HOUR = 3_600_000;
 const LIFETIME = 24 * HOUR;
@@ -22,17 +22,17 @@ const root = (await createRoot({ trustDomain: "mesh.test", nowMs: 0, lifetimeMs:
 /** Keys are numbered, certificates name what they are for: the keeper looks into neither. */
 class World {
   readonly clock = new VirtualClock();
-  readonly disk = new Map<string, HeldIdentity>();
-  readonly asked: string[][] = [];
+  readonly disk = new Map<string, IssuedIdentity>();
+  readonly requests: string[][] = [];
   readonly emitted: string[][] = [];
-  answer: "issue" | "unreachable" | "too soon" | "deny B" | "wrong" = "issue";
+  response: "issue" | "unreachable" | "too soon" | "deny B" | "wrong" = "issue";
   keys = 0;
-  keeper = this.open();
+  renewer = this.open();
 
-  open(): IdentityKeeper {
+  open(): CertificateRenewer {
     const trust = new TrustBundle("mesh.test");
     trust.replace([root]);
-    return new IdentityKeeper(
+    return new CertificateRenewer(
       { host: "vm-1" },
       {
         files: {
@@ -61,13 +61,13 @@ class World {
   }
 
   #post({ csrs }: CertificateRequest): Result<unknown, RequestFailure> {
-    this.asked.push([...csrs]);
-    if (this.answer === "unreachable") return err({ is: "unreachable", reason: "away" });
-    if (this.answer === "too soon")
+    this.requests.push([...csrs]);
+    if (this.response === "unreachable") return err({ is: "unreachable", reason: "away" });
+    if (this.response === "too soon")
       return err({ is: "too_soon", reason: "asked too often", retryAfterMs: 90_000 });
-    if (this.answer === "deny B" && csrs.includes(B))
+    if (this.response === "deny B" && csrs.includes(B))
       return err({ is: "refused", status: 403, code: "identity_not_granted", message: "no" });
-    const of = (csr: string): string => `certificate of ${this.answer === "wrong" ? "x" : csr}`;
+    const of = (csr: string): string => `certificate of ${this.response === "wrong" ? "x" : csr}`;
     const issued = csrs.map((csr) => ({ identity: csr, certificates: [of(csr)] }));
     return ok({ issued, trustBundle: [root] });
   }
@@ -80,7 +80,7 @@ class World {
   }
 
   /** Joined: the host's own identity is on disk. */
-  async begin(): Promise<void> {
+  async start(): Promise<void> {
     const issuedAtMs = this.clock.wallMs();
     const notAfterMs = issuedAtMs + LIFETIME;
     this.disk.set(HOST, {
@@ -90,146 +90,146 @@ class World {
       issuedAtMs,
       notAfterMs,
     });
-    await this.keeper.boot();
-    this.keeper.start();
+    await this.renewer.boot();
+    this.renewer.start();
   }
 }
 
 let world: World;
 beforeEach(async () => {
   world = new World();
-  await world.begin();
+  await world.start();
 });
 
 test("a workload that appears gets key and certificate at once, on disk before they are handed out", async () => {
-  await world.keeper.follow([A]);
-  expect(world.asked).toEqual([[A]]);
+  await world.renewer.setIdentities([A]);
+  expect(world.requests).toEqual([[A]]);
   expect(world.disk.get(A)?.keyPem).toBe("key 1");
   expect(world.emitted.at(-1)).toEqual([`${HOST} key 0`, `${A} key 1`]);
 });
 
 test("an identity that was refused is asked for again soon after a new version, which may have granted it", async () => {
-  world.answer = "deny B";
-  void world.keeper.follow([B]);
+  world.response = "deny B";
+  void world.renewer.setIdentities([B]);
   await world.pass(600_000);
-  world.answer = "issue";
-  world.asked.length = 0;
-  void world.keeper.follow([B]);
+  world.response = "issue";
+  world.requests.length = 0;
+  void world.renewer.setIdentities([B]);
   await world.pass(2_000, 500);
-  expect(world.asked).toEqual([[B]]);
+  expect(world.requests).toEqual([[B]]);
   expect(world.disk.has(B)).toBe(true);
 });
 
 test("a new version does not make the agent ask sooner than the server wants", async () => {
-  world.answer = "too soon";
-  void world.keeper.follow([B]);
+  world.response = "too soon";
+  void world.renewer.setIdentities([B]);
   await world.pass(5_000, 500);
-  world.asked.length = 0;
-  void world.keeper.follow([B]);
+  world.requests.length = 0;
+  void world.renewer.setIdentities([B]);
   await world.pass(60_000);
-  expect(world.asked).toEqual([]);
+  expect(world.requests).toEqual([]);
 });
 
 test("a host that was off for days renews its own certificate first, then those of its workloads", async () => {
-  await world.keeper.follow([A]);
-  world.keeper.stop();
+  await world.renewer.setIdentities([A]);
+  world.renewer.stop();
   world.clock.pass(3 * LIFETIME);
-  world.asked.length = 0;
-  world.answer = "unreachable";
-  world.keeper = world.open();
-  await world.keeper.boot();
-  world.keeper.start();
-  void world.keeper.follow([A]);
+  world.requests.length = 0;
+  world.response = "unreachable";
+  world.renewer = world.open();
+  await world.renewer.boot();
+  world.renewer.start();
+  void world.renewer.setIdentities([A]);
   await world.pass(20_000, 500);
-  expect(new Set(world.asked.flat())).toEqual(new Set([HOST]));
-  expect(world.asked.length).toBeLessThan(10);
-  world.answer = "issue";
-  world.asked.length = 0;
+  expect(new Set(world.requests.flat())).toEqual(new Set([HOST]));
+  expect(world.requests.length).toBeLessThan(10);
+  world.response = "issue";
+  world.requests.length = 0;
   await world.pass(60_000);
-  expect(world.asked).toEqual([[HOST], [A]]);
+  expect(world.requests).toEqual([[HOST], [A]]);
 });
 
 test("a certificate is renewed with a new key between half and six tenths of its life, the old one serving until then", async () => {
-  await world.keeper.follow([A]);
+  await world.renewer.setIdentities([A]);
   await world.pass(0.499 * LIFETIME, 60_000);
-  expect(world.asked).toHaveLength(1);
-  expect(world.keeper.identities.map(({ keyPem }) => keyPem)).toEqual(["key 0", "key 1"]);
+  expect(world.requests).toHaveLength(1);
+  expect(world.renewer.identities.map(({ keyPem }) => keyPem)).toEqual(["key 0", "key 1"]);
   await world.pass(0.102 * LIFETIME, 60_000);
-  expect(world.asked.slice(1).flat().sort()).toEqual([A, HOST].sort());
-  const keys = world.keeper.identities.map(({ keyPem }) => keyPem).sort();
+  expect(world.requests.slice(1).flat().sort()).toEqual([A, HOST].sort());
+  const keys = world.renewer.identities.map(({ keyPem }) => keyPem).sort();
   expect(keys).toEqual(["key 2", "key 3"]);
 });
 
 test("all are renewed at once when that is asked for, long before they are due", async () => {
-  await world.keeper.follow([A]);
-  expect(world.keeper.renewAll()).toBe(2);
+  await world.renewer.setIdentities([A]);
+  expect(world.renewer.renewAll()).toBe(2);
   await world.pass(100, 10);
-  expect(world.asked.slice(1).flat().sort()).toEqual([A, HOST].sort());
-  expect(world.keeper.own?.keyPem).not.toBe("key 0");
+  expect(world.requests.slice(1).flat().sort()).toEqual([A, HOST].sort());
+  expect(world.renewer.own?.keyPem).not.toBe("key 0");
 });
 
 test("while the server is away renewals are tried with back-off and the old certificate serves on", async () => {
-  world.answer = "unreachable";
+  world.response = "unreachable";
   await world.pass(0.61 * LIFETIME, 60_000);
-  const before = world.asked.length;
+  const before = world.requests.length;
   await world.pass(HOUR);
-  const tries = world.asked.length - before;
+  const tries = world.requests.length - before;
   expect(tries).toBeGreaterThanOrEqual(HOUR / RETRY_MAX_MS - 2);
   expect(tries).toBeLessThan((2 * HOUR) / RETRY_MAX_MS + 2);
-  expect(world.keeper.own?.keyPem).toBe("key 0");
-  world.answer = "issue";
+  expect(world.renewer.own?.keyPem).toBe("key 0");
+  world.response = "issue";
   await world.pass(2 * RETRY_MAX_MS);
-  expect(world.keeper.own?.keyPem).not.toBe("key 0");
+  expect(world.renewer.own?.keyPem).not.toBe("key 0");
 });
 
 test("a server that was asked too often is asked again when it said, and for all at once", async () => {
-  world.answer = "too soon";
-  void world.keeper.follow([A, B]);
+  world.response = "too soon";
+  void world.renewer.setIdentities([A, B]);
   await world.pass(89_000);
-  expect(world.asked).toEqual([[A, B]]);
-  world.answer = "issue";
+  expect(world.requests).toEqual([[A, B]]);
+  world.response = "issue";
   await world.pass(62_000);
-  expect(world.asked).toEqual([
+  expect(world.requests).toEqual([
     [A, B],
     [A, B],
   ]);
 });
 
 test("one identity that is refused does not cost the others theirs", async () => {
-  world.answer = "deny B";
-  const all = world.keeper.follow([A, B]);
+  world.response = "deny B";
+  const all = world.renewer.setIdentities([A, B]);
   await world.pass(100, 10);
-  expect(world.keeper.identities.map(({ identity }) => identity)).toEqual([HOST, A]);
-  world.answer = "issue";
+  expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST, A]);
+  world.response = "issue";
   await world.pass(10_000, 100);
   await all;
-  expect(world.keeper.identities.map(({ identity }) => identity)).toEqual([HOST, A, B]);
+  expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST, A, B]);
 });
 
 test("a certificate for somebody else is not taken", async () => {
-  world.answer = "wrong";
-  void world.keeper.follow([A]);
+  world.response = "wrong";
+  void world.renewer.setIdentities([A]);
   await world.pass(100, 10);
   expect(world.disk.has(A)).toBe(false);
-  expect(world.keeper.identities.map(({ identity }) => identity)).toEqual([HOST]);
+  expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST]);
 });
 
 test("the key of a workload that left is forgotten, on disk too, and the host's own never", async () => {
-  await world.keeper.follow([A, B]);
-  await world.keeper.follow([B]);
+  await world.renewer.setIdentities([A, B]);
+  await world.renewer.setIdentities([B]);
   await settled();
   expect([...world.disk.keys()]).toEqual([HOST, B]);
   expect(world.emitted.at(-1)?.map((text) => text.split(" ")[0])).toEqual([HOST, B]);
 });
 
 test("a restart serves what is on disk and asks for nothing that is not due", async () => {
-  await world.keeper.follow([A]);
-  world.keeper.stop();
+  await world.renewer.setIdentities([A]);
+  world.renewer.stop();
   const again = world.open();
   await again.boot();
   again.start();
-  await again.follow([A]);
+  await again.setIdentities([A]);
   await settled();
   expect(again.identities.map(({ keyPem }) => keyPem)).toEqual(["key 0", "key 1"]);
-  expect(world.asked).toHaveLength(1);
+  expect(world.requests).toHaveLength(1);
 });

@@ -14,14 +14,14 @@ import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
-import type { HeldIdentity, IdentityFiles } from "./identity-files.ts";
+import type { IdentityFiles, IssuedIdentity } from "./identity-files.ts";
 
 /** The parts of pki that are loaded when first needed: a start from disk needs none of them. */
 export interface CertificateMaker {
   createCsr(identity: string): Promise<{ readonly csrPem: string; readonly keyPem: string }>;
   /** Err says why the chain is not what was asked for. */
   check(
-    asked: { readonly identity: string; readonly keyPem: string },
+    request: { readonly identity: string; readonly keyPem: string },
     certificates: readonly string[],
     roots: readonly string[],
   ): Promise<Result<{ readonly notAfterMs: number }, string>>;
@@ -40,7 +40,7 @@ export interface IdentityDeps {
   readonly random: Random;
   readonly log: Log;
   /** All that may be used now, the host's own first; after boot() and whenever one came, went or changed. */
-  onIdentities(identities: readonly HeldIdentity[]): void;
+  onIdentities(identities: readonly IssuedIdentity[]): void;
   /** The server told of other roots; they are in `trust` already. */
   onTrust(trust: TrustBundle): Promise<void> | void;
 }
@@ -50,14 +50,14 @@ export const CSRS_PER_REQUEST_MAX = 64;
 export const RETRY_BASE_MS = 1_000;
 export const RETRY_MAX_MS = 60_000;
 /** Timers count monotonic time, certificates wall time: looking this often keeps the two together. */
-export const LOOK_INTERVAL_MS = 60_000;
+export const POLL_INTERVAL_MS = 60_000;
 /** Renewals of many hosts that joined together spread over this share of a lifetime, after its half. */
 const JITTER_SHARE = 0.1;
 /** Refused to the last: when less than this is left, someone has to act. */
 const ALARM_MS = 3_600_000;
 
 interface Wanted {
-  held: HeldIdentity | undefined;
+  current: IssuedIdentity | undefined;
   /** Wall time; renewal, or the first request. */
   dueAtMs: number;
   readonly backoff: Backoff;
@@ -65,14 +65,14 @@ interface Wanted {
   notBeforeMs: number;
 }
 
-export class IdentityKeeper {
+export class CertificateRenewer {
   readonly #config: IdentityConfig;
   readonly #deps: IdentityDeps;
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
   #timer: Timer | undefined;
   #work: Promise<unknown> = Promise.resolve();
-  #isAsking = false;
+  #isRequesting = false;
   #isStarted = false;
   /** Of the newest follow(). */
   #waiting: (() => void) | undefined;
@@ -87,29 +87,29 @@ export class IdentityKeeper {
     return this.#config.host;
   }
 
-  get identities(): readonly HeldIdentity[] {
-    const own = this.#wanted.get(this.#own)?.held;
-    const others = [...this.#wanted.values()].flatMap(({ held }) =>
-      held === undefined || held.identity === this.#own ? [] : [held],
+  get identities(): readonly IssuedIdentity[] {
+    const own = this.#wanted.get(this.#own)?.current;
+    const others = [...this.#wanted.values()].flatMap(({ current }) =>
+      current === undefined || current.identity === this.#own ? [] : [current],
     );
     return own === undefined ? others : [own, ...others];
   }
 
   /** The host's own: presented to the config server. */
-  get own(): HeldIdentity | undefined {
-    return this.#wanted.get(this.#own)?.held;
+  get own(): IssuedIdentity | undefined {
+    return this.#wanted.get(this.#own)?.current;
   }
 
   /** Whatever lies on disk serves at once; whose it is no longer is told by follow(). Asks for nothing yet. */
   async boot(): Promise<void> {
-    for (const held of await this.#deps.files.load()) this.#hold(held);
+    for (const current of await this.#deps.files.load()) this.#install(current);
     if (!this.#wanted.has(this.#own)) this.#want(this.#own);
     this.#deps.onIdentities(this.identities);
   }
 
   start(): void {
     this.#isStarted = true;
-    this.#look();
+    this.#poll();
   }
 
   stop(): void {
@@ -122,26 +122,26 @@ export class IdentityKeeper {
   renewAll(): number {
     const nowMs = this.#deps.clock.wallMs();
     for (const wanted of this.#wanted.values()) wanted.dueAtMs = nowMs;
-    this.#look();
+    this.#poll();
     return this.#wanted.size;
   }
 
   /** SPIFFE IDs of the workloads that run here now. Others are forgotten, on disk too. Resolves when all have a certificate,
    *  which a refusal may put off for ever: whoever waits has a deadline. Before start() nothing can come, so it resolves. */
-  follow(identities: readonly string[]): Promise<void> {
+  setIdentities(identities: readonly string[]): Promise<void> {
     const local = new Set([...identities, this.#own]);
     for (const identity of local) if (!this.#wanted.has(identity)) this.#want(identity);
-    this.#askAgainSoon();
+    this.#retrySoon();
     const gone = [...this.#wanted.keys()].filter((identity) => !local.has(identity));
-    const lost = gone.filter((identity) => this.#wanted.get(identity)?.held !== undefined);
+    const lost = gone.filter((identity) => this.#wanted.get(identity)?.current !== undefined);
     for (const identity of gone) this.#wanted.delete(identity);
     if (lost.length > 0) {
       this.#deps.onIdentities(this.identities);
-      this.#inTurn(() => this.#forget(lost)).catch((cause: unknown) =>
+      this.#serialize(() => this.#forget(lost)).catch((cause: unknown) =>
         this.#deps.log.error("identities that left are still on disk", { cause: String(cause) }),
       );
     }
-    this.#look();
+    this.#poll();
     this.#waiting?.(); // Another set is waited for now.
     return new Promise((resolve) => {
       this.#waiting = resolve;
@@ -150,17 +150,17 @@ export class IdentityKeeper {
   }
 
   /** A new version may hold the grant that was missing, so workloads without a certificate ask again at once. */
-  #askAgainSoon(): void {
+  #retrySoon(): void {
     const nowMs = this.#deps.clock.wallMs();
     for (const wanted of this.#wanted.values()) {
-      if (wanted.held !== undefined || wanted.dueAtMs <= nowMs + RETRY_BASE_MS) continue;
+      if (wanted.current !== undefined || wanted.dueAtMs <= nowMs + RETRY_BASE_MS) continue;
       wanted.backoff.reset();
       wanted.dueAtMs = Math.max(wanted.notBeforeMs, nowMs + RETRY_BASE_MS);
     }
   }
 
   #settle(): void {
-    const isComplete = [...this.#wanted.values()].every(({ held }) => held !== undefined);
+    const isComplete = [...this.#wanted.values()].every(({ current }) => current !== undefined);
     if (!isComplete && this.#isStarted) return;
     this.#waiting?.();
     this.#waiting = undefined;
@@ -176,22 +176,23 @@ export class IdentityKeeper {
   #want(identity: string): void {
     const backoff = new Backoff({ baseMs: RETRY_BASE_MS, maxMs: RETRY_MAX_MS }, this.#deps.random);
     const dueAtMs = this.#deps.clock.wallMs();
-    this.#wanted.set(identity, { held: undefined, dueAtMs, backoff, notBeforeMs: 0 });
+    this.#wanted.set(identity, { current: undefined, dueAtMs, backoff, notBeforeMs: 0 });
   }
 
-  #hold(held: HeldIdentity): void {
-    if (!this.#wanted.has(held.identity)) this.#want(held.identity);
-    const wanted = this.#wanted.get(held.identity);
+  #install(current: IssuedIdentity): void {
+    if (!this.#wanted.has(current.identity)) this.#want(current.identity);
+    const wanted = this.#wanted.get(current.identity);
     if (wanted === undefined) return;
-    const lifetimeMs = held.notAfterMs - held.issuedAtMs;
-    wanted.held = held;
-    wanted.dueAtMs = held.issuedAtMs + lifetimeMs * (0.5 + JITTER_SHARE * this.#deps.random.unit());
+    const lifetimeMs = current.notAfterMs - current.issuedAtMs;
+    wanted.current = current;
+    wanted.dueAtMs =
+      current.issuedAtMs + lifetimeMs * (0.5 + JITTER_SHARE * this.#deps.random.unit());
     wanted.backoff.reset();
   }
 
   /** Asks for what is due; sets the timer for what comes next. */
-  #look(): void {
-    if (!this.#isStarted || this.#isAsking) return;
+  #poll(): void {
+    if (!this.#isStarted || this.#isRequesting) return;
     this.#timer?.cancel();
     const nowMs = this.#deps.clock.wallMs();
     // After days without power the server renews the host's own alone; by that it knows the host again.
@@ -199,40 +200,40 @@ export class IdentityKeeper {
     const open = [...this.#wanted].filter(([identity]) => !isExpired || identity === this.#own);
     const due = open.filter(([, { dueAtMs }]) => dueAtMs <= nowMs).map(([identity]) => identity);
     if (due.length > 0) {
-      this.#isAsking = true;
-      this.#inTurn(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
+      this.#isRequesting = true;
+      this.#serialize(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
         .catch((cause: unknown) => {
           // E.g. a full disk: the certificate that could not be kept is asked for again.
           this.#postpone(due, cause instanceof Error ? cause.message : "unknown");
         })
         .finally(() => {
-          this.#isAsking = false;
-          this.#look();
+          this.#isRequesting = false;
+          this.#poll();
         });
       return;
     }
     const nextMs = Math.min(...open.map(([, { dueAtMs }]) => dueAtMs - nowMs));
-    this.#timer = this.#deps.timers.after(Math.min(LOOK_INTERVAL_MS, nextMs), () => this.#look());
+    this.#timer = this.#deps.timers.after(Math.min(POLL_INTERVAL_MS, nextMs), () => this.#poll());
   }
 
-  #inTurn(task: () => Promise<void>): Promise<void> {
+  #serialize(task: () => Promise<void>): Promise<void> {
     const done = this.#work.then(task);
     this.#work = done.catch(() => undefined); // Told to whoever asked for it.
     return done;
   }
 
   async #renew(identities: readonly string[]): Promise<void> {
-    const answer = await this.#ask(identities);
-    if (answer.ok) {
-      if (answer.value > 0) this.#deps.onIdentities(this.identities);
+    const result = await this.#request(identities);
+    if (result.ok) {
+      if (result.value > 0) this.#deps.onIdentities(this.identities);
       this.#settle();
       return;
     }
-    if (answer.error.is === "refused" && identities.length > 1) {
+    if (result.error.is === "refused" && identities.length > 1) {
       for (const identity of identities) await this.#renew([identity]);
       return;
     }
-    const { error } = answer;
+    const { error } = result;
     this.#postpone(
       identities,
       error.is === "refused"
@@ -246,20 +247,20 @@ export class IdentityKeeper {
   }
 
   /** Ok: how many are new and on disk. */
-  async #ask(identities: readonly string[]): Promise<Result<number, RequestFailure>> {
+  async #request(identities: readonly string[]): Promise<Result<number, RequestFailure>> {
     const { client, maker, trust, clock, files } = this.#deps;
-    const asked: { identity: string; csrPem: string; keyPem: string }[] = [];
+    const requests: { identity: string; csrPem: string; keyPem: string }[] = [];
     for (const identity of identities)
-      asked.push({ identity, ...(await maker.createCsr(identity)) });
-    const body: CertificateRequest = { csrs: asked.map(({ csrPem }) => csrPem) };
-    const answer = await client.post("/v1/certificates", body);
-    if (!answer.ok) return answer;
-    const response = readResponse(answer.value, asked.length);
+      requests.push({ identity, ...(await maker.createCsr(identity)) });
+    const body: CertificateRequest = { csrs: requests.map(({ csrPem }) => csrPem) };
+    const result = await client.post("/v1/certificates", body);
+    if (!result.ok) return result;
+    const response = readResponse(result.value, requests.length);
     if (response === undefined)
       return err({ is: "unreachable", reason: "the answer is not of the form agreed on" });
-    await this.#believe(response.trustBundle);
+    await this.#replaceRoots(response.trustBundle);
     let count = 0;
-    for (const [at, { identity, keyPem }] of asked.entries()) {
+    for (const [at, { identity, keyPem }] of requests.entries()) {
       const certificates = response.issued[at]?.certificates ?? [];
       const checked = await maker.check({ identity, keyPem }, certificates, trust.roots);
       if (!checked.ok) {
@@ -268,9 +269,9 @@ export class IdentityKeeper {
       }
       if (!this.#wanted.has(identity)) continue; // Its workload left meanwhile.
       const { notAfterMs } = checked.value;
-      const held = { identity, certificates, keyPem, issuedAtMs: clock.wallMs(), notAfterMs };
-      await files.write(held);
-      this.#hold(held);
+      const current = { identity, certificates, keyPem, issuedAtMs: clock.wallMs(), notAfterMs };
+      await files.write(current);
+      this.#install(current);
       count++;
       this.#deps.log.info("certificate issued", {
         identity,
@@ -280,7 +281,7 @@ export class IdentityKeeper {
     return ok(count);
   }
 
-  async #believe(roots: readonly string[]): Promise<void> {
+  async #replaceRoots(roots: readonly string[]): Promise<void> {
     const { trust, log } = this.#deps;
     const replaced = trust.replace(roots);
     if (!replaced.ok)
@@ -298,10 +299,10 @@ export class IdentityKeeper {
       if (wanted === undefined) continue;
       wanted.notBeforeMs = nowMs + waitMinMs;
       wanted.dueAtMs = nowMs + Math.max(waitMinMs, wanted.backoff.nextMs());
-      const leftMs = (wanted.held?.notAfterMs ?? nowMs) - nowMs;
-      const level = wanted.held !== undefined && leftMs < ALARM_MS ? "error" : "warn";
+      const leftMs = (wanted.current?.notAfterMs ?? nowMs) - nowMs;
+      const level = wanted.current !== undefined && leftMs < ALARM_MS ? "error" : "warn";
       const serving =
-        wanted.held === undefined
+        wanted.current === undefined
           ? "nothing"
           : leftMs > 0
             ? "the old certificate"

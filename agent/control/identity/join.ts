@@ -66,7 +66,7 @@ const BUSY_BACKOFF = { baseMs: 1_000, maxMs: 16_000 };
 const BUSY_WAIT_MAX_MS = 60_000;
 const CHAIN_CERTIFICATES_MAX = 10;
 /** As much as a host's own identity takes. */
-const TRIAL_BYTES = 8_192;
+const WRITE_TEST_BYTES = 8_192;
 
 /** Tries the token's servers in turn. When it resolves with ok, all is on disk and the agent can start. */
 export async function joinHost(
@@ -130,7 +130,7 @@ async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> 
   try {
     for (const directory of [stateDir, join(stateDir, "identities")]) {
       const path = join(directory, "join-trial");
-      await writeDurably(path, " ".repeat(TRIAL_BYTES));
+      await writeDurably(path, " ".repeat(WRITE_TEST_BYTES));
       await removeDurably(path);
     }
     return ok(undefined);
@@ -192,11 +192,11 @@ async function joinBy(
   stateDir: string,
   deps: JoinDeps,
 ): Promise<Result<HostState, JoinRefusal>> {
-  const seen = await peek(new URL(server));
-  if (!seen.ok) return seen;
-  const anchor = findAnchor(seen.value, token, server);
+  const peer = await peek(new URL(server));
+  if (!peer.ok) return peer;
+  const anchor = findAnchor(peer.value, token, server);
   if (!anchor.ok) return anchor;
-  const wrong = refuseClock(seen.value, server, deps.wallMs());
+  const wrong = checkClock(peer.value, server, deps.wallMs());
   if (wrong !== undefined) return err(wrong);
   const { trustDomain, root } = anchor.value;
   const maker = new PkiCertificateMaker({ trustDomain }, deps);
@@ -208,9 +208,9 @@ async function joinBy(
   const wallMs = deps.wallMs();
   const request: JoinRequest = { secret, host: token.host, csr: csrPem, wallMs };
   const tls = serverTls({ trustDomain, roots: [root] }, undefined);
-  const answer = await postJson(new URL("/v1/join", server), request, tls);
-  if (!answer.ok) return err(refusalOf(answer.error));
-  const response = readResponse(answer.value);
+  const result = await postJson(new URL("/v1/join", server), request, tls);
+  if (!result.ok) return err(refusalOf(result.error));
+  const response = readResponse(result.value);
   const roots = response?.trustBundle ?? [];
   const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === token.caSha256);
   const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], [root]);
@@ -233,7 +233,7 @@ async function joinBy(
   return ok(state);
 }
 
-interface Seen {
+interface PeerChain {
   /** PEM, leaf first, as far as the server sent it. */
   readonly chain: readonly string[];
   readonly identity: string | undefined;
@@ -242,7 +242,7 @@ interface Seen {
 }
 
 /** Looks at who answers. Unverified on purpose: nothing is sent on this connection, and nothing it shows is believed. */
-async function peek(url: URL): Promise<Result<Seen, JoinRefusal>> {
+async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
   const { connect } = await import("node:tls");
   const host = url.hostname.replace(/^\[|\]$/g, "");
   const options: ConnectionOptions = {
@@ -264,7 +264,7 @@ async function peek(url: URL): Promise<Result<Seen, JoinRefusal>> {
       () => fail(`no answer within ${PEEK_TIMEOUT_MS} ms`),
       PEEK_TIMEOUT_MS,
     );
-    const finish = (result: Result<Seen, JoinRefusal>): void => {
+    const finish = (result: Result<PeerChain, JoinRefusal>): void => {
       clearTimeout(deadline);
       socket.destroy();
       resolve(result);
@@ -297,20 +297,20 @@ function chainOf(leaf: DetailedPeerCertificate): string[] {
 /** The pinned root, if the server showed it. The trust domain is what the server says it is, and holds only if its certificate
  *  proves under that root to be this trust domain's config server: serverTls checks it before the secret is sent. */
 function findAnchor(
-  seen: Seen,
+  peer: PeerChain,
   token: JoinToken,
   server: string,
 ): Result<{ trustDomain: string; root: string }, JoinRefusal> {
-  const root = seen.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
+  const root = peer.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
   if (root === undefined) {
-    const shown = sha256OfCertificate(seen.chain.at(-1) ?? "") ?? "none";
+    const presented = sha256OfCertificate(peer.chain.at(-1) ?? "") ?? "none";
     return err({
       code: "wrong_ca",
-      message: `${server} does not show the CA that the token pins: the token says ${token.caSha256}, the server ${shown}. Nothing was sent to it`,
+      message: `${server} does not show the CA that the token pins: the token says ${token.caSha256}, the server ${presented}. Nothing was sent to it`,
       next: "if the server was set up anew, ask for a new token; if not, somebody else is answering on its address",
     });
   }
-  const identity = parseSpiffeId(seen.identity ?? "");
+  const identity = parseSpiffeId(peer.identity ?? "");
   if (!identity.ok) {
     const message = `${server} has no SPIFFE ID: it is no config server. Nothing was sent to it`;
     return err({
@@ -323,8 +323,8 @@ function findAnchor(
 }
 
 /** A certificate that is not valid now makes TLS fail, which says nothing of clocks. */
-function refuseClock(
-  { validMs: [from, to] }: Seen,
+function checkClock(
+  { validMs: [from, to] }: PeerChain,
   server: string,
   nowMs: number,
 ): JoinRefusal | undefined {

@@ -6,7 +6,7 @@ import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { TokenRule } from "../../policy/jwt-rules.ts";
-import { IssuerKeyBoard, REFRESH_MS } from "./jwks-refresher.ts";
+import { JwksRefresher, REFRESH_MS } from "./jwks-refresher.ts";
 
 const URL = "https://id.example.com/keys";
 const A: PublicKey = { kty: "EC", kid: "a" };
@@ -18,20 +18,20 @@ const rule = (url: string): TokenRule => ({
   path: "",
   keys: { is: "url", url, timeoutMs: 5_000 },
   from: [],
-  wordClaims: [],
+  spaceDelimitedClaims: [],
 });
 const using = (...urls: string[]) => ({
   workloads: [workload("server", { tokenRules: urls.map(rule) })],
 });
 
 let clock: VirtualClock;
-let answer: Result<readonly PublicKey[], string>;
-let asked: string[];
-let told: string[];
+let response: Result<readonly PublicKey[], string>;
+let fetched: string[];
+let published: string[];
 let stored: Record<string, readonly PublicKey[]>;
-let board: IssuerKeyBoard;
-const make = (): IssuerKeyBoard =>
-  new IssuerKeyBoard({
+let refresher: JwksRefresher;
+const make = (): JwksRefresher =>
+  new JwksRefresher({
     clock,
     timers: clock,
     random: new SeededRandom(1),
@@ -43,16 +43,16 @@ const make = (): IssuerKeyBoard =>
       },
     },
     fetch: async (url) => {
-      asked.push(url);
-      return answer;
+      fetched.push(url);
+      return response;
     },
-    tell: (keys) => {
-      for (const one of keys) told.push(one.keys?.map(({ kid }) => kid).join() ?? "none");
+    publish: (keys) => {
+      for (const one of keys) published.push(one.keys?.map(({ kid }) => kid).join() ?? "none");
     },
   });
 beforeEach(() => {
-  [clock, answer, asked, told, stored] = [new VirtualClock(), ok([A]), [], [], {}];
-  board = make();
+  [clock, response, fetched, published, stored] = [new VirtualClock(), ok([A]), [], [], {}];
+  refresher = make();
 });
 const settle = () => new Promise((resolve) => setTimeout(resolve, 0));
 async function pass(ms: number): Promise<void> {
@@ -61,67 +61,67 @@ async function pass(ms: number): Promise<void> {
 }
 
 test("a host without issuers asks and stores nothing", async () => {
-  board.follow(using());
+  refresher.update(using());
   await pass(REFRESH_MS);
-  expect([asked, told, board.trouble]).toEqual([[], [], undefined]);
+  expect([fetched, published, refresher.warning]).toEqual([[], [], undefined]);
 });
 
 test("keys are fetched at once, told, stored, and fetched again every few minutes", async () => {
-  board.follow(using(URL, URL));
+  refresher.update(using(URL, URL));
   await settle();
-  expect([asked, told, stored]).toEqual([[URL], ["a"], { [URL]: [A] }]);
-  answer = ok([A, B]);
+  expect([fetched, published, stored]).toEqual([[URL], ["a"], { [URL]: [A] }]);
+  response = ok([A, B]);
   await pass(REFRESH_MS);
-  expect([asked.length, told.at(-1), stored]).toEqual([2, "a,b", { [URL]: [A, B] }]);
-  board.follow(using());
+  expect([fetched.length, published.at(-1), stored]).toEqual([2, "a,b", { [URL]: [A, B] }]);
+  refresher.update(using());
   await pass(3 * REFRESH_MS);
-  expect(asked.length).toBe(2);
+  expect(fetched.length).toBe(2);
 });
 
 describe("an issuer that is away", () => {
   test("keeps its keys in use, and is asked again soon", async () => {
-    board.follow(using(URL));
+    refresher.update(using(URL));
     await settle();
-    answer = DOWN;
+    response = DOWN;
     await pass(REFRESH_MS);
-    expect([told.at(-1), board.trouble?.found]).toEqual([
+    expect([published.at(-1), refresher.warning?.found]).toEqual([
       "a",
       "cannot fetch the keys of a token issuer: down",
     ]);
-    answer = ok([B]);
+    response = ok([B]);
     await pass(1_000);
-    expect([told.at(-1), board.trouble]).toEqual(["b", undefined]);
+    expect([published.at(-1), refresher.warning]).toEqual(["b", undefined]);
   });
 
   test("is no loss over a restart", async () => {
     stored = { [URL]: [A] };
-    answer = DOWN;
-    board.follow(using(URL));
+    response = DOWN;
+    refresher.update(using(URL));
     await settle();
-    expect([told, board.told]).toEqual([["a", "a"], [{ url: URL, keys: [A] }]]);
+    expect([published, refresher.keySets]).toEqual([["a", "a"], [{ url: URL, keys: [A] }]]);
   });
 });
 
 describe("a key that no thread knows", () => {
   test("is asked for at once, and more and more seldom where it is never there", async () => {
-    board.follow(using(URL));
+    refresher.update(using(URL));
     await settle();
     await pass(1_000);
     for (let i = 0; i < 600; i++) {
-      board.wanted(URL);
+      refresher.wanted(URL);
       await pass(100);
     }
-    expect(told.length).toBeGreaterThan(600); // each question is answered
-    expect(asked.length).toBeLessThan(10);
-    answer = ok([B]);
+    expect(published.length).toBeGreaterThan(600); // each question is answered
+    expect(fetched.length).toBeLessThan(10);
+    response = ok([B]);
     await pass(60_000);
-    board.wanted(URL);
+    refresher.wanted(URL);
     await settle();
-    expect(told.at(-1)).toBe("b");
+    expect(published.at(-1)).toBe("b");
   });
 
   test("of an issuer that is in use no more is answered, too", () => {
-    board.wanted("https://gone");
-    expect([told, asked]).toEqual([["none"], []]);
+    refresher.wanted("https://gone");
+    expect([published, fetched]).toEqual([["none"], []]);
   });
 });

@@ -2,19 +2,19 @@
 // while an issuer is away, also over a restart. Where the host cannot reach an issuer, its config server asks for it.
 
 import type { PublicKey } from "../../api/security/jwks.ts";
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Result } from "../../base/result.ts";
-import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
+import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 /** Keys that an issuer took back are used no longer than this. */
 export const REFRESH_MS = 300_000;
 /** After a failure, and between questions for keys that were not there: doubled each time, up to ASK_MS_MAX. */
-export const ASK_MS_MIN = 1_000;
-const ASK_MS_MAX = 60_000;
+export const RETRY_MS_MIN = 1_000;
+const RETRY_MS_MAX = 60_000;
 
 export interface KeyStore {
   /** What was written last, by URL; empty: nothing that can be read. */
@@ -22,7 +22,7 @@ export interface KeyStore {
   write(keys: Readonly<Record<string, readonly PublicKey[]>>): Promise<void>;
 }
 
-export interface IssuerKeyDeps {
+export interface JwksRefresherDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -30,7 +30,7 @@ export interface IssuerKeyDeps {
   readonly store: KeyStore;
   fetch(url: string, timeoutMs: number): Promise<Result<readonly PublicKey[], string>>;
   /** To all data threads. */
-  tell(keys: readonly ToldKeys[]): void;
+  publish(keys: readonly JwksUpdate[]): void;
 }
 
 interface Source {
@@ -38,24 +38,24 @@ interface Source {
   timeoutMs: number;
   keys: readonly PublicKey[] | undefined;
   failure: string | undefined;
-  isAsking: boolean;
+  isFetching: boolean;
   /** Questions in a row that brought nothing new. */
-  fruitless: number;
-  askedMs: number;
+  unchangedFetches: number;
+  fetchedAtMs: number;
   timer: Timer | undefined;
 }
 
-export class IssuerKeyBoard {
-  readonly #deps: IssuerKeyDeps;
+export class JwksRefresher {
+  readonly #deps: JwksRefresherDeps;
   readonly #sources = new Map<string, Source>();
   #stored: Promise<Readonly<Record<string, readonly PublicKey[]>>> | undefined;
 
-  constructor(deps: IssuerKeyDeps) {
+  constructor(deps: JwksRefresherDeps) {
     this.#deps = deps;
   }
 
   /** Before the threads get the snapshot: what they ask for by it is known then. */
-  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+  update({ workloads }: Pick<Snapshot, "workloads">): void {
     const wanted = sourcesOf(workloads);
     for (const [url, { timer }] of this.#sources) {
       if (wanted.has(url)) continue;
@@ -65,51 +65,51 @@ export class IssuerKeyBoard {
     for (const [url, timeoutMs] of wanted) {
       const known = this.#sources.get(url);
       if (known !== undefined) known.timeoutMs = timeoutMs;
-      else void this.#begin(url, timeoutMs);
+      else void this.#addSource(url, timeoutMs);
     }
   }
 
-  async #begin(url: string, timeoutMs: number): Promise<void> {
+  async #addSource(url: string, timeoutMs: number): Promise<void> {
     const source: Source = {
       url,
       timeoutMs,
       keys: undefined,
       failure: undefined,
-      isAsking: true,
-      fruitless: 0,
-      askedMs: 0,
+      isFetching: true,
+      unchangedFetches: 0,
+      fetchedAtMs: 0,
       timer: undefined,
     };
     this.#sources.set(url, source);
     this.#stored ??= this.#deps.store.read();
     source.keys = (await this.#stored)[url];
-    if (source.keys !== undefined) this.#deps.tell([toldOf(source)]);
-    await this.#ask(source);
+    if (source.keys !== undefined) this.#deps.publish([keySetOf(source)]);
+    await this.#refresh(source);
   }
 
   /** Some token names a key that the threads do not know. Always answered, by new keys or the same. */
   wanted(url: string): void {
     const source = this.#sources.get(url);
     if (source === undefined)
-      this.#deps.tell([{ url, keys: undefined }]); // of a snapshot that is over
-    else if (source.isAsking)
+      this.#deps.publish([{ url, keys: undefined }]); // of a snapshot that is over
+    else if (source.isFetching)
       return; // the answer goes to all
-    else if (this.#deps.clock.nowMs() < source.askedMs + pauseOf(source))
-      this.#deps.tell([toldOf(source)]);
-    else void this.#ask(source);
+    else if (this.#deps.clock.nowMs() < source.fetchedAtMs + backoffMsOf(source))
+      this.#deps.publish([keySetOf(source)]);
+    else void this.#refresh(source);
   }
 
-  async #ask(source: Source): Promise<void> {
-    const { clock, fetch, log, random, tell, timers } = this.#deps;
+  async #refresh(source: Source): Promise<void> {
+    const { clock, fetch, log, random, publish, timers } = this.#deps;
     const { url } = source;
     source.timer?.cancel();
-    source.isAsking = true;
+    source.isFetching = true;
     const found = await fetch(url, source.timeoutMs);
-    source.isAsking = false;
-    source.askedMs = clock.nowMs();
+    source.isFetching = false;
+    source.fetchedAtMs = clock.nowMs();
     if (this.#sources.get(url) !== source) return;
     const isNew = found.ok && JSON.stringify(found.value) !== JSON.stringify(source.keys);
-    source.fruitless = isNew ? 0 : source.fruitless + 1;
+    source.unchangedFetches = isNew ? 0 : source.unchangedFetches + 1;
     if (found.ok) {
       if (source.failure !== undefined)
         log.info("keys of a token issuer are fetched again", { url });
@@ -125,9 +125,9 @@ export class IssuerKeyBoard {
         });
       source.failure = found.error;
     }
-    tell([toldOf(source)]);
-    const againMs = found.ok ? REFRESH_MS * (0.9 + random.unit() / 10) : pauseOf(source);
-    source.timer = timers.after(againMs, () => void this.#ask(source));
+    publish([keySetOf(source)]);
+    const againMs = found.ok ? REFRESH_MS * (0.9 + random.unit() / 10) : backoffMsOf(source);
+    source.timer = timers.after(againMs, () => void this.#refresh(source));
   }
 
   async #write(): Promise<void> {
@@ -142,12 +142,12 @@ export class IssuerKeyBoard {
   }
 
   /** For a thread that is new. */
-  get told(): readonly ToldKeys[] {
-    return [...this.#sources.values()].filter(({ keys }) => keys !== undefined).map(toldOf);
+  get keySets(): readonly JwksUpdate[] {
+    return [...this.#sources.values()].filter(({ keys }) => keys !== undefined).map(keySetOf);
   }
 
   /** Undefined: all issuers answer. */
-  get trouble(): Trouble | undefined {
+  get warning(): AgentWarning | undefined {
     const failed = [...this.#sources.values()].filter(({ failure }) => failure !== undefined);
     const [first] = failed;
     if (first === undefined) return undefined;
@@ -167,10 +167,10 @@ export class IssuerKeyBoard {
   }
 }
 
-const pauseOf = ({ fruitless }: Source): number =>
-  Math.min(ASK_MS_MAX, ASK_MS_MIN * 2 ** Math.max(0, fruitless - 1));
+const backoffMsOf = ({ unchangedFetches }: Source): number =>
+  Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** Math.max(0, unchangedFetches - 1));
 
-const toldOf = ({ url, keys }: Source): ToldKeys => ({ url, keys });
+const keySetOf = ({ url, keys }: Source): JwksUpdate => ({ url, keys });
 
 /** By URL, each with the longest time that a rule gives it. */
 function sourcesOf(workloads: readonly LocalWorkload[]): ReadonlyMap<string, number> {

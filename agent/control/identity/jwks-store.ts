@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { isMapping } from "../../api/schema/document.ts";
 import { parseKeySet } from "../../api/security/jwks.ts";
-import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
 import type { KeyStore } from "./jwks-refresher.ts";
 
 const BYTES_MAX = 16 * 1_048_576;
@@ -12,7 +12,7 @@ export function issuerKeyStore(stateDir: string, mayWrite = (): boolean => true)
   const path = join(stateDir, "issuer-keys.json");
   return {
     read: async () => {
-      const text = await readIfThere(path, BYTES_MAX).catch(() => undefined);
+      const text = await readIfExists(path, BYTES_MAX).catch(() => undefined);
       return text === undefined ? {} : keysIn(text);
     },
     write: async (keys) => {

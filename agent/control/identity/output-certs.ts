@@ -2,7 +2,7 @@
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { accountOf } from "../../api/schema/spiffe.ts";
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { writeDurably } from "../../os/files/atomic-file.ts";
@@ -25,11 +25,11 @@ export class OutputCerts {
 
   constructor(wanted: Wanted, deps: { timers: Timers; log: Log }) {
     this.#wanted = wanted;
-    const words = {
+    const warning = {
       found: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
       next: "see docs/tasks/metrics.md#scraping-by-mtls",
     };
-    this.#task = new RetriedTask(words, () => this.#write(), deps);
+    this.#task = new RetriedTask(warning, () => this.#write(), deps);
   }
 
   useKeys(keys: ThreadKeys): void {
@@ -40,18 +40,18 @@ export class OutputCerts {
   async #write(): Promise<void> {
     const { account, directory } = this.#wanted;
     const { identities = [], trustBundle = [] } = this.#keys ?? {};
-    const held = identities.find(({ identity }) => accountOf(identity) === account);
-    if (held === undefined) throw new Error("no Workload of this host has that account yet");
+    const issued = identities.find(({ identity }) => accountOf(identity) === account);
+    if (issued === undefined) throw new Error("no Workload of this host has that account yet");
     if (((await stat(directory)).mode & 0o022) !== 0)
       throw new Error("group or others may write to the directory");
     await writeDurably(join(directory, "root-cert.pem"), trustBundle.join(""), MODE);
     // One file, so that a reader never pairs a new key with an old certificate.
-    const pem = [...held.certificates, held.keyPem].join("");
+    const pem = [...issued.certificates, issued.keyPem].join("");
     await writeDurably(join(directory, "cert-and-key.pem"), pem, MODE);
   }
 
-  get trouble(): Trouble | undefined {
-    return this.#task.trouble;
+  get warning(): AgentWarning | undefined {
+    return this.#task.warning;
   }
 
   stop(): void {

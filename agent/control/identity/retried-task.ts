@@ -1,22 +1,26 @@
 // A background task that runs on request, one run at a time, and again after a failure. The last failure shows in `meshctl check`.
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 
 const RETRY_MS = 30_000;
 
 export class RetriedTask {
-  readonly #words: Trouble;
+  readonly #template: AgentWarning;
   readonly #run: () => Promise<void>;
   readonly #deps: { readonly timers: Timers; readonly log: Log };
   #queue = Promise.resolve();
   #retry: Timer | undefined;
   #isStopped = false;
-  trouble: Trouble | undefined;
+  warning: AgentWarning | undefined;
 
   /** `run` rejects with the reason, which is appended to `words.found`. */
-  constructor(words: Trouble, run: () => Promise<void>, deps: { timers: Timers; log: Log }) {
-    this.#words = words;
+  constructor(
+    template: AgentWarning,
+    run: () => Promise<void>,
+    deps: { timers: Timers; log: Log },
+  ) {
+    this.#template = template;
     this.#run = run;
     this.#deps = deps;
   }
@@ -31,12 +35,12 @@ export class RetriedTask {
     if (this.#isStopped) return;
     try {
       await this.#run();
-      this.trouble = undefined;
+      this.warning = undefined;
     } catch (cause) {
-      const { found, next } = this.#words;
+      const { found, next } = this.#template;
       const reason = cause instanceof Error ? cause.message : String(cause);
-      if (this.trouble === undefined) this.#deps.log.warn(found, { reason, next });
-      this.trouble = { found: `${found}: ${reason}`, next };
+      if (this.warning === undefined) this.#deps.log.warn(found, { reason, next });
+      this.warning = { found: `${found}: ${reason}`, next };
       if (!this.#isStopped) this.#retry = this.#deps.timers.after(RETRY_MS, () => this.request());
     }
   }

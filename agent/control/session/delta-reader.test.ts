@@ -47,7 +47,7 @@ test("a delta gives the whole manifest and the new units, and later ones reuse t
   ]);
   const bare = { ...DELTA, certificates: undefined };
   expect((await reader.read(bare, BASE)).ok).toBe(true);
-  reader.greeting(BASE);
+  reader.startSession(BASE);
   expect(await reader.read(bare, BASE)).toEqual(err("not signed"));
 });
 
@@ -75,13 +75,13 @@ test("a delta is refused for another host, version, epoch, base or content", asy
 
 test("the hello lists all hashes after a flat manifest, and asks for one after two deltas that did not fit", async () => {
   const reader = readerOf();
-  expect(reader.greeting(BASE).speaks).toEqual([SPEAKS_DELTAS, SPEAKS_CHUNKS]);
+  expect(reader.startSession(BASE).speaks).toEqual([SPEAKS_DELTAS, SPEAKS_CHUNKS]);
   for (let i = 0; i < 2; i++) await reader.read(DELTA, []);
-  expect(reader.greeting(BASE)).toEqual({ units: BASE, speaks: [] });
-  reader.heardManifest();
-  expect(reader.greeting(BASE)).toEqual({ units: BASE, speaks: [SPEAKS_DELTAS] });
+  expect(reader.startSession(BASE)).toEqual({ units: BASE, speaks: [] });
+  reader.onFlatManifest();
+  expect(reader.startSession(BASE)).toEqual({ units: BASE, speaks: [SPEAKS_DELTAS] });
   await reader.read(DELTA, BASE);
-  expect(reader.greeting(BASE).speaks).toContain(SPEAKS_CHUNKS);
+  expect(reader.startSession(BASE).speaks).toContain(SPEAKS_CHUNKS);
 });
 
 test("packs and pieces beyond their bounds are refused", () => {

@@ -12,11 +12,11 @@ import {
   UNITS_MAX,
 } from "../../api/session/deltas.ts";
 import {
+  type ConfigUnit,
   type Manifest,
   MESSAGE_BYTES_MAX,
   type SignedManifest,
   UNIT_BYTES_MAX,
-  type Unit,
 } from "../../api/session/session.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { CHAIN_LENGTH_MAX } from "../../pki/chain-length.ts";
@@ -27,7 +27,7 @@ import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
 /** Units that came before their manifest or delta. */
 export const ARRIVED_BYTES_MAX = 256 * 1_048_576;
 /** After this many deltas in a row that did not fit, the next session asks for flat manifests. */
-const MISFITS_MAX = 2;
+const MISMATCHES_MAX = 2;
 
 /** Checks the signer and the signature, and returns the payload. */
 export type VerifySigned = (signed: SignedManifest) => Promise<Result<string, string>>;
@@ -36,18 +36,18 @@ export interface ArrivedVersion {
   readonly manifest: Manifest;
   readonly signed: SignedManifest;
   /** The new units, by hash. */
-  readonly arrived: ReadonlyMap<string, Unit>;
+  readonly arrived: ReadonlyMap<string, ConfigUnit>;
 }
 
 /** One for an agent's life. Every error means that the session must end. */
 export class DeltaReader {
   readonly #host: string;
   readonly #verify: VerifySigned;
-  #added: Unit[] = [];
+  #added: ConfigUnit[] = [];
   #addedBytes = 0;
   #certificates: readonly string[] = [];
   #isServerFlat = false;
-  #misfits = 0;
+  #mismatches = 0;
 
   constructor(host: string, verify: VerifySigned) {
     this.#host = host;
@@ -55,18 +55,18 @@ export class DeltaReader {
   }
 
   /** Begins a session. Returns the hello's `units`, and the words to add to its `speaks`. */
-  greeting(hashes: readonly string[]): { units: readonly string[]; speaks: string[] } {
+  startSession(hashes: readonly string[]): { units: readonly string[]; speaks: string[] } {
     this.#takeAdded();
     this.#certificates = [];
-    if (this.#misfits >= MISFITS_MAX) return { units: hashes, speaks: [] };
+    if (this.#mismatches >= MISMATCHES_MAX) return { units: hashes, speaks: [] };
     if (this.#isServerFlat) return { units: hashes, speaks: [SPEAKS_DELTAS] };
     return { units: chunksOf(hashes), speaks: [SPEAKS_DELTAS, SPEAKS_CHUNKS] };
   }
 
   /** The server sent a flat manifest, so it may not read chunks. The next hello lists all hashes. */
-  heardManifest(): void {
+  onFlatManifest(): void {
     this.#isServerFlat = true;
-    this.#misfits = 0;
+    this.#mismatches = 0;
   }
 
   /** Keeps new units for the next delta. Returns the error, if any. */
@@ -104,10 +104,10 @@ export class DeltaReader {
     const hashes = added.map(({ hash }) => hash);
     const units = applyPieces(base, delta.pieces, hashes);
     if (units === undefined || digestOf(units) !== digest) {
-      this.#misfits++;
+      this.#mismatches++;
       return err(`the delta of version ${version} does not fit the running version`);
     }
-    this.#misfits = 0;
+    this.#mismatches = 0;
     this.#isServerFlat = false;
     const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs };
     // The disk needs only the payload: a stored version is not verified again.
@@ -115,7 +115,7 @@ export class DeltaReader {
     return ok({ manifest, signed, arrived: new Map(added.map((unit) => [unit.hash, unit])) });
   }
 
-  #takeAdded(): readonly Unit[] {
+  #takeAdded(): readonly ConfigUnit[] {
     const added = this.#added;
     this.#added = [];
     this.#addedBytes = 0;
@@ -124,7 +124,7 @@ export class DeltaReader {
 }
 
 /** The units of one pack. It may inflate to MESSAGE_BYTES_MAX at most. */
-export function unpack(pack: string): Result<Unit[], string> {
+export function unpack(pack: string): Result<ConfigUnit[], string> {
   let bytes: Buffer;
   try {
     bytes = process
@@ -133,7 +133,7 @@ export function unpack(pack: string): Result<Unit[], string> {
   } catch {
     return err("a pack of units is damaged or too large");
   }
-  const units: Unit[] = [];
+  const units: ConfigUnit[] = [];
   for (let from = 0; from < bytes.length; ) {
     const feed = bytes.indexOf(10, from);
     const to = feed < 0 ? bytes.length : feed;

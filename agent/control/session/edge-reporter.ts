@@ -18,14 +18,14 @@ export class EdgeReporter {
   readonly #deps: EdgeReporterDeps;
   readonly #summary = new EdgeSummary();
   #timer: Timer | undefined;
-  #takenAtMs = 0;
+  #sampledAtMs = 0;
 
   constructor(deps: EdgeReporterDeps) {
     this.#deps = deps;
   }
 
   start(): void {
-    this.#takenAtMs = this.#deps.clock.nowMs();
+    this.#sampledAtMs = this.#deps.clock.nowMs();
     this.#wait();
   }
 
@@ -35,15 +35,15 @@ export class EdgeReporter {
 
   #wait(): void {
     this.#timer = this.#deps.timers.after(EDGE_REPORT_INTERVAL_MS, () => {
-      this.#tell();
+      this.#report();
       this.#wait();
     });
   }
 
-  #tell(): void {
+  #report(): void {
     const nowMs = this.#deps.clock.nowMs();
-    const overMs = Math.round(nowMs - this.#takenAtMs);
-    this.#takenAtMs = nowMs;
+    const overMs = Math.round(nowMs - this.#sampledAtMs);
+    this.#sampledAtMs = nowMs;
     const { edges, omitted } = this.#summary.take(this.#deps.series());
     if (edges.length === 0 && omitted === 0) return;
     this.#deps.report({ type: "edges", format: EDGES_FORMAT, overMs, edges, omitted });

@@ -3,7 +3,7 @@ import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
 import { UNITS_MAX } from "../../api/session/deltas.ts";
 import type { SignedManifest } from "../../api/session/session.ts";
 import { openSigningKey, signText } from "../../pki/signature.ts";
-import type { Authority } from "../../pki/x509.ts";
+import type { CaKeyPair } from "../../pki/x509.ts";
 import {
   createCsr,
   createIntermediate,
@@ -21,7 +21,7 @@ const SERVER = serverIdentity("mesh.test");
 const MANIFEST = { epoch: 1, version: 2, host: "vm-1", units: ["a".repeat(64)], issuedAtMs: NOW };
 const PAYLOAD = JSON.stringify(MANIFEST);
 
-let intermediate: Authority;
+let intermediate: CaKeyPair;
 let trust: { trustDomain: string; roots: string[] };
 beforeAll(async () => {
   const root = await createRoot(request);
@@ -96,10 +96,10 @@ test("a payload of another form is no manifest", () => {
 
 test("the server's one SPIFFE ID decides, whatever else its certificate says and wherever it runs", () => {
   const { checkServerIdentity } = serverTls(trust, undefined);
-  const shown = (subjectaltname: string) => checkServerIdentity("10.0.0.1", { subjectaltname });
-  expect(shown(`URI:${SERVER}, DNS:a.example`)).toBeUndefined();
-  expect(shown(`DNS:a.example, URI:${SERVER}-2`)).toBeInstanceOf(Error);
-  expect(shown("DNS:a.example, IP Address:10.0.0.1")).toBeInstanceOf(Error);
+  const check = (subjectaltname: string) => checkServerIdentity("10.0.0.1", { subjectaltname });
+  expect(check(`URI:${SERVER}, DNS:a.example`)).toBeUndefined();
+  expect(check(`DNS:a.example, URI:${SERVER}-2`)).toBeInstanceOf(Error);
+  expect(check("DNS:a.example, IP Address:10.0.0.1")).toBeInstanceOf(Error);
   expect(checkServerIdentity("10.0.0.1", {})).toBeInstanceOf(Error);
 });
 

@@ -5,11 +5,11 @@ import type { Slots } from "../../base/slots.ts";
 import { countsOf } from "../../policy/rollout-counters.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-const LOOK_MS = 250;
+const POLL_INTERVAL_MS = 250;
 /** In looks: a change of figures is told this often, and that a version was stopped at once. */
-const TELL_EVERY = 4;
+const REPORT_EVERY = 4;
 /** In looks: then all is told again, changed or not. */
-const AGAIN_EVERY = 40;
+const REPEAT_EVERY = 40;
 
 interface RolloutReporterDeps {
   readonly slots: Slots;
@@ -22,9 +22,9 @@ interface RolloutReporterDeps {
 export class RolloutReporter {
   readonly #deps: RolloutReporterDeps;
   #timer: Timer | undefined;
-  #told = "";
+  #reported = "";
   #stopped = "";
-  #look = 0;
+  #polls = 0;
 
   constructor(deps: RolloutReporterDeps) {
     this.#deps = deps;
@@ -34,8 +34,8 @@ export class RolloutReporter {
   start(): void {
     this.#timer?.cancel();
     if (this.#rollouts.length === 0) return;
-    this.#timer = this.#deps.timers.after(LOOK_MS, () => {
-      this.#tell();
+    this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => {
+      this.#poll();
       this.start();
     });
   }
@@ -48,7 +48,7 @@ export class RolloutReporter {
     return this.#deps.snapshot()?.rollouts ?? [];
   }
 
-  #tell(): void {
+  #poll(): void {
     const { slots, report } = this.#deps;
     const rollouts = this.#rollouts
       .slice(0, ROLLOUTS_PER_REPORT_MAX)
@@ -59,13 +59,13 @@ export class RolloutReporter {
       }))
       .filter(({ before, now }) => [...before, ...now].some((count) => count !== 0));
     if (rollouts.length === 0) return;
-    this.#look = (this.#look + 1) % AGAIN_EVERY;
+    this.#polls = (this.#polls + 1) % REPEAT_EVERY;
     const stopped = JSON.stringify(rollouts.map(({ isStopped }) => isStopped));
-    if (stopped === this.#stopped && this.#look % TELL_EVERY !== 0) return;
+    if (stopped === this.#stopped && this.#polls % REPORT_EVERY !== 0) return;
     const text = JSON.stringify(rollouts);
-    if (text === this.#told && this.#look !== 0) return;
-    const isTold = report({ type: "rollouts", rollouts });
-    this.#told = isTold ? text : "";
-    this.#stopped = isTold ? stopped : "";
+    if (text === this.#reported && this.#polls !== 0) return;
+    const isReported = report({ type: "rollouts", rollouts });
+    this.#reported = isReported ? text : "";
+    this.#stopped = isReported ? stopped : "";
   }
 }

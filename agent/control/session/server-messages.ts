@@ -1,17 +1,17 @@
 // What the server says over the session, read at the door: bounded, of a known form, every unit's body matching its hash.
 import { parseServerList } from "../../api/session/server-list.ts";
 import {
+  type ConfigUnit,
   MESSAGE_BYTES_MAX,
   type ServerMessage,
   type SignedManifest,
   UNIT_BYTES_MAX,
   UNITS_PER_MESSAGE_MAX,
-  type Unit,
 } from "../../api/session/session.ts";
 import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
   isBuildName,
-  TRIAL_SECONDS_MAX,
-  TRIAL_SECONDS_MIN,
   type UpgradeOrder,
 } from "../../api/session/upgrades.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -48,18 +48,20 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return change.ok ? ok({ type: "members", ...change.value }) : change;
     }
     case "decision":
-      return parseQuestion(message);
+      return parseDecisionRequest(message);
     case "report":
       return parseReport(message["turn"]);
     case "upgrade": {
-      const { turn } = message;
+      const { turn: requestId } = message;
       const order = parseOrder(message["order"]);
-      if (!isTurn(turn) || !order) return err("an upgrade order is malformed");
-      return ok({ type: "upgrade", turn, order });
+      if (!isRequestId(requestId) || !order) return err("an upgrade order is malformed");
+      return ok({ type: "upgrade", turn: requestId, order });
     }
     case "watch": {
-      const { turn, watch } = message;
-      return isTurn(turn) ? ok({ type: "watch", turn, watch }) : err("a watch without its turn");
+      const { turn: requestId, watch } = message;
+      return isRequestId(requestId)
+        ? ok({ type: "watch", turn: requestId, watch })
+        : err("a watch without its turn");
     }
     case "servers":
       return parseServerList(message);
@@ -70,11 +72,13 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
   }
 }
 
-const isTurn = (turn: unknown): turn is number =>
-  typeof turn === "number" && Number.isSafeInteger(turn) && turn >= 0;
+const isRequestId = (requestId: unknown): requestId is number =>
+  typeof requestId === "number" && Number.isSafeInteger(requestId) && requestId >= 0;
 
-const parseReport = (turn: unknown): Result<ServerMessage, string> =>
-  isTurn(turn) ? ok({ type: "report", turn }) : err("a report without its turn");
+const parseReport = (requestId: unknown): Result<ServerMessage, string> =>
+  isRequestId(requestId)
+    ? ok({ type: "report", turn: requestId })
+    : err("a report without its turn");
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, trialSeconds } = (value ?? {}) as { readonly [name: string]: unknown };
@@ -82,28 +86,28 @@ function parseOrder(value: unknown): UpgradeOrder | undefined {
   if (typeof build !== "string" || !isBuildName(build)) return undefined;
   if (action === "keep") return { action, build };
   if (action !== "try" || typeof trialSeconds !== "number") return undefined;
-  const isBounded = trialSeconds >= TRIAL_SECONDS_MIN && trialSeconds <= TRIAL_SECONDS_MAX;
+  const isBounded = trialSeconds >= CANARY_SECONDS_MIN && trialSeconds <= CANARY_SECONDS_MAX;
   return isBounded ? { action, build, trialSeconds } : undefined;
 }
 
 const DECISION_ID_CHARS_MAX = 64;
 
-function parseQuestion({
-  turn,
+function parseDecisionRequest({
+  turn: requestId,
   id,
 }: {
   readonly [name: string]: unknown;
 }): Result<ServerMessage, string> {
-  if (!isTurn(turn)) return err("a decision without its turn");
+  if (!isRequestId(requestId)) return err("a decision without its turn");
   if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
     return err("a decision without its id");
-  return ok({ type: "decision", turn, id });
+  return ok({ type: "decision", turn: requestId, id });
 }
 
 function parseUnits(value: unknown): Result<ServerMessage, string> {
   if (!Array.isArray(value) || value.length > UNITS_PER_MESSAGE_MAX)
     return err("too many units at once");
-  const units: Unit[] = [];
+  const units: ConfigUnit[] = [];
   for (const entry of value) {
     const { hash, body } = (entry ?? {}) as { readonly [name: string]: unknown };
     if (typeof hash !== "string" || typeof body !== "string")

@@ -3,8 +3,8 @@ import { createHash } from "node:crypto";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
   type AgentMessage,
-  COPY_CLOSE_CODE,
-  copyReason,
+  CLONE_CLOSE_CODE,
+  cloneReason,
   MESSAGE_BYTES_MAX,
   UNITS_PER_MESSAGE_MAX,
 } from "../../api/session/session.ts";
@@ -12,7 +12,7 @@ import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
 import { compile } from "../../policy/compile/compile.ts";
-import { ConfigPlane } from "../config/applier.ts";
+import { ConfigApplier } from "../config/applier.ts";
 import { CONNECT_TIMEOUT_MS, RECONNECT_BASE_MS, RECONNECT_MAX_MS } from "../state/server-choice.ts";
 import { parseManifest } from "./manifest.ts";
 import { parseServerMessage } from "./server-messages.ts";
@@ -29,7 +29,7 @@ const MESH = unitOf({
 });
 
 class Dialled {
-  readonly said: AgentMessage[] = [];
+  readonly sent: AgentMessage[] = [];
   pings = 0;
   isClosed = false;
   readonly server: string;
@@ -46,7 +46,7 @@ class World {
   readonly dialled: Dialled[] = [];
   /** What a manifest's signature is made to be. */
   isSigned = true;
-  readonly plane = new ConfigPlane(
+  readonly applier = new ConfigApplier(
     { host: "vm-1", slotFirst: 0, slotCapacity: 100 },
     {
       store: {
@@ -65,13 +65,13 @@ class World {
   readonly session = new ServerSession(
     { host: "vm-1", agentVersion: "1", runs: ["a/b"], servers: ["https://one", "https://two"] },
     {
-      plane: this.plane,
+      applier: this.applier,
       transport: {
         connect: (server, events) => {
           const dialled = new Dialled(server, events);
           this.dialled.push(dialled);
           return {
-            send: (text) => void dialled.said.push(JSON.parse(text)),
+            send: (text) => void dialled.sent.push(JSON.parse(text)),
             ping: () => void dialled.pings++,
             close: () => {
               dialled.isClosed = true;
@@ -102,14 +102,17 @@ class World {
     return last;
   }
 
-  async hear(message: unknown): Promise<void> {
+  async receive(message: unknown): Promise<void> {
     this.last.events.onText(JSON.stringify(message));
     await settled();
   }
 
-  hearManifest(version: number, units: readonly string[]): Promise<void> {
+  receiveManifest(version: number, units: readonly string[]): Promise<void> {
     const payload = JSON.stringify({ epoch: 1, version, host: "vm-1", units, issuedAtMs: 0 });
-    return this.hear({ type: "manifest", manifest: { payload, signature: "", certificates: [] } });
+    return this.receive({
+      type: "manifest",
+      manifest: { payload, signature: "", certificates: [] },
+    });
   }
 }
 
@@ -121,9 +124,9 @@ beforeEach(() => {
 
 test("a session says hello with what it runs, and acks what it takes", async () => {
   world.last.events.onOpen();
-  await world.hear({ type: "units", units: [MESH] });
-  await world.hearManifest(4, [MESH.hash]);
-  expect(world.last.said).toEqual([
+  await world.receive({ type: "units", units: [MESH] });
+  await world.receiveManifest(4, [MESH.hash]);
+  expect(world.last.sent).toEqual([
     {
       speaks: ["decisions/1"],
       type: "hello",
@@ -139,27 +142,27 @@ test("a session says hello with what it runs, and acks what it takes", async () 
   world.last.events.onClose("cut");
   world.clock.pass(RECONNECT_BASE_MS);
   world.last.events.onOpen();
-  expect(world.last.said[0]).toMatchObject({ epoch: 1, version: 4, units: [MESH.hash] });
+  expect(world.last.sent[0]).toMatchObject({ epoch: 1, version: 4, units: [MESH.hash] });
 });
 
 test("the debug log has each message of the server, and each version with its compile time", async () => {
   using debug = spyOn(SILENT_LOG, "debug");
-  const accept = world.plane.accept.bind(world.plane);
-  world.plane.accept = (...version) => {
+  const accept = world.applier.accept.bind(world.applier);
+  world.applier.accept = (...version) => {
     world.clock.pass(7);
     return accept(...version);
   };
   world.last.events.onOpen();
-  await world.hear({ type: "units", units: [MESH] });
-  await world.hearManifest(4, [MESH.hash]);
-  await world.hearManifest(5, []);
-  const heard = (type: string) =>
+  await world.receive({ type: "units", units: [MESH] });
+  await world.receiveManifest(4, [MESH.hash]);
+  await world.receiveManifest(5, []);
+  const received = (type: string) =>
     ["message from the config server", { type, chars: expect.any(Number) }] as const;
   expect<unknown>(debug.mock.calls).toEqual([
-    heard("units"),
-    heard("manifest"),
+    received("units"),
+    received("manifest"),
     ["version compiled", { version: 4, newUnits: 1, isAccepted: true, ms: 7 }],
-    heard("manifest"),
+    received("manifest"),
     ["version compiled", { version: 5, newUnits: 0, isAccepted: false, ms: 7 }],
   ]);
 });
@@ -167,21 +170,21 @@ test("the debug log has each message of the server, and each version with its co
 test("what a refused version brought is not counted as known", async () => {
   world.last.events.onOpen();
   // A version without the mesh's settings is refused, whatever else came.
-  await world.hear({ type: "units", units: [unitOf({ is: "quota" }), MESH] });
-  await world.hearManifest(4, [unitOf({ is: "quota" }).hash]);
-  expect(world.last.said[1]).toMatchObject({ type: "nack", epoch: 1, version: 4 });
+  await world.receive({ type: "units", units: [unitOf({ is: "quota" }), MESH] });
+  await world.receiveManifest(4, [unitOf({ is: "quota" }).hash]);
+  expect(world.last.sent[1]).toMatchObject({ type: "nack", epoch: 1, version: 4 });
   expect(world.session.status.lastNack?.[0]).toContain("no mesh settings");
-  await world.hearManifest(5, [MESH.hash]);
+  await world.receiveManifest(5, [MESH.hash]);
   expect(world.last.isClosed).toBe(true);
 });
 
 test("a manifest that is not believed ends the connection and changes nothing", async () => {
   world.last.events.onOpen();
   world.isSigned = false;
-  await world.hear({ type: "units", units: [MESH] });
-  await world.hearManifest(4, [MESH.hash]);
+  await world.receive({ type: "units", units: [MESH] });
+  await world.receiveManifest(4, [MESH.hash]);
   expect(world.last.isClosed).toBe(true);
-  expect(world.plane.snapshot).toBeUndefined();
+  expect(world.applier.snapshot).toBeUndefined();
   expect(world.session.status).toMatchObject({
     state: "waiting",
     lastError: "the signature does not hold",
@@ -190,15 +193,15 @@ test("a manifest that is not believed ends the connection and changes nothing", 
 
 test("a question about a decision is answered under its turn, also where the answer fails", async () => {
   world.last.events.onOpen();
-  expect(world.last.said[0]).toMatchObject({ type: "hello", speaks: ["decisions/1"] });
-  await world.hear({ type: "decision", turn: 7, id: "3h7k2q-0a1b2-c" });
-  await world.hear({ type: "decision", turn: 8, id: "bug" });
-  expect(world.last.said.slice(1)).toEqual([
+  expect(world.last.sent[0]).toMatchObject({ type: "hello", speaks: ["decisions/1"] });
+  await world.receive({ type: "decision", turn: 7, id: "3h7k2q-0a1b2-c" });
+  await world.receive({ type: "decision", turn: 8, id: "bug" });
+  expect(world.last.sent.slice(1)).toEqual([
     { type: "decision", turn: 7, error: "gone: 3h7k2q-0a1b2-c" },
     { type: "decision", turn: 8, error: "the agent failed at it: see its log" },
   ]);
-  for (const nonsense of [{ turn: -1, id: "a" }, { turn: 1 }, { turn: 1, id: "a".repeat(65) }])
-    expect(parseServerMessage(JSON.stringify({ type: "decision", ...nonsense })).ok).toBe(false);
+  for (const invalid of [{ turn: -1, id: "a" }, { turn: 1 }, { turn: 1, id: "a".repeat(65) }])
+    expect(parseServerMessage(JSON.stringify({ type: "decision", ...invalid })).ok).toBe(false);
 });
 
 test("a silent server is noticed within 3 s, one that answers pings never", () => {
@@ -269,7 +272,7 @@ test("a stopped session dials no more and hears nothing", async () => {
   world.last.events.onOpen();
   world.session.stop();
   expect(world.last.isClosed).toBe(true);
-  await world.hear({ type: "units", units: [MESH] });
+  await world.receive({ type: "units", units: [MESH] });
   world.last.events.onClose("late");
   world.clock.pass(60_000);
   expect(world.dialled).toHaveLength(1);
@@ -298,9 +301,9 @@ test("messages beyond their bounds, of unknown types or with altered units are n
 
 test("a machine that is refused as a copy says so and what to do, asks less often, and forgets it once it is served", async () => {
   world.last.events.onOpen();
-  const closed = { code: COPY_CLOSE_CODE, text: copyReason("10.0.0.7") };
+  const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);
-  expect(world.session.trouble).toMatchObject({
+  expect(world.session.warning).toMatchObject({
     found: expect.stringContaining("another machine serves as vm-1, at 10.0.0.7"),
     next: expect.stringContaining("meshctl join"),
   });
@@ -309,7 +312,7 @@ test("a machine that is refused as a copy says so and what to do, asks less ofte
   expect(world.dialled).toHaveLength(length);
   world.clock.pass(1);
   world.last.events.onOpen();
-  expect(world.session.trouble).toBeDefined();
-  await world.hear({ type: "units", units: [MESH] });
-  expect(world.session.trouble).toBeUndefined();
+  expect(world.session.warning).toBeDefined();
+  await world.receive({ type: "units", units: [MESH] });
+  expect(world.session.warning).toBeUndefined();
 });

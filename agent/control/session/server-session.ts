@@ -6,9 +6,9 @@
 // message after the other: a manifest is checked and compiled before the next message is read.
 
 import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import { SPEAKS_CREDENTIALS } from "../../api/session/credentials.ts";
-import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../api/session/decisions.ts";
+import { type DecisionResponse, SPEAKS_DECISIONS } from "../../api/session/decisions.ts";
 import type { DeltaMessage } from "../../api/session/deltas.ts";
 import type { EdgeReport } from "../../api/session/edges.ts";
 import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../../api/session/gossip.ts";
@@ -16,26 +16,26 @@ import { type HostReport, SPEAKS_REPORTS } from "../../api/session/host-report.t
 import { SPEAKS_SERVERS } from "../../api/session/server-list.ts";
 import {
   type AgentMessage,
-  COPY_CLOSE_CODE,
-  firstInCopyReason,
+  CLONE_CLOSE_CODE,
+  type ConfigUnit,
   type Manifest,
   NOT_ENTITLED_CLOSE_CODE,
+  originalInCloneReason,
   type ServerMessage,
   type SignedManifest,
-  type Unit,
 } from "../../api/session/session.ts";
 import {
   SPEAKS_UPGRADES,
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../api/session/upgrades.ts";
-import { SPEAKS_WATCHES, type WatchAnswer } from "../../api/session/watches.ts";
+import { SPEAKS_WATCHES, type WatchResult } from "../../api/session/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { ok, type Result } from "../../base/result.ts";
-import { type ConfigPlane, isAbandoned, reasonsOf } from "../config/applier.ts";
+import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
 import type { PoolList } from "../gossip/member-list.ts";
-import type { GivenCredentials } from "../identity/gateway-secrets.ts";
+import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
 import { RECONNECT_MAX_MS, ServerChoice } from "../state/server-choice.ts";
 import {
   ARRIVED_BYTES_MAX,
@@ -75,22 +75,22 @@ export interface SessionConfig {
 
 export interface SessionDeps {
   readonly transport: Transport;
-  readonly plane: ConfigPlane;
+  readonly applier: ConfigApplier;
   verify(signed: SignedManifest): Promise<Result<Manifest, string>>;
   /** Undefined: this agent asks for flat manifests. */
   readonly verifySigned?: VerifySigned | undefined;
   /** Undefined: this host takes no part, and says so. */
   readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
   /** Of what this host refused; undefined: it cannot be asked, and says so. */
-  explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
+  explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** For `meshctl tap` and `meshctl logs`. Undefined: this agent cannot be watched. */
-  watch?: ((watch: unknown) => Promise<Result<WatchAnswer, string>>) | undefined;
+  watch?: ((watch: unknown) => Promise<Result<WatchResult, string>>) | undefined;
   /** For the dashboard. Undefined: this agent gives no report about itself. */
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** Undefined: this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
   /** Undefined: this host keeps none, and says so. */
-  readonly credentials?: Pick<GivenCredentials, "hear" | "forgetParts"> | undefined;
+  readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** Undefined: this agent learns of no servers beyond those of its config. */
   readonly choice?: ServerChoice | undefined;
   /** The server ended this host's membership during a session. */
@@ -104,7 +104,7 @@ export interface SessionDeps {
 export const PING_INTERVAL_MS = 1_000;
 /** Silence, pongs included, after which the server is taken for dead: noticed within 3 s, the interval included. */
 export const SILENCE_MAX_MS = 2_000;
-const UNASKED_DELTA = "the server sent a delta that this agent did not ask for";
+const UNEXPECTED_DELTA = "the server sent a delta that this agent did not ask for";
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -122,9 +122,9 @@ export interface SessionStatus {
 /** One connection's own things: what belongs to an earlier one can never be taken for this one's. */
 interface Attempt {
   connection: Connection | undefined;
-  readonly arrived: Map<string, Unit>;
+  readonly arrived: Map<string, ConfigUnit>;
   arrivedBytes: number;
-  heardAtMs: number;
+  receivedAtMs: number;
   work: Promise<void>;
 }
 
@@ -163,7 +163,7 @@ export class ServerSession {
     this.#attempt?.connection?.close();
     this.#attempt = undefined;
     this.#timer?.cancel();
-    this.#become({ state: "stopped", server: undefined });
+    this.#setStatus({ state: "stopped", server: undefined });
   }
 
   /** Ends the connection and makes a new one at once, e.g. with a renewed certificate. */
@@ -179,7 +179,7 @@ export class ServerSession {
   report(report: EdgeReport | RolloutReport): boolean {
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return false;
-    this.#say(attempt, report);
+    this.#send(attempt, report);
     return true;
   }
 
@@ -192,40 +192,40 @@ export class ServerSession {
       connection: undefined,
       arrived: new Map(),
       arrivedBytes: 0,
-      heardAtMs: nowMs,
+      receivedAtMs: nowMs,
       work: Promise.resolve(),
     };
     this.#attempt = attempt;
-    this.#become({ state: "connecting", server });
+    this.#setStatus({ state: "connecting", server });
     this.#deps.log.debug("connecting to a config server", { server });
     this.#timer = this.#deps.timers.after(connectTimeoutMs, () =>
       this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
     );
     attempt.connection = this.#deps.transport.connect(server, {
-      onOpen: () => this.#greet(attempt),
-      onText: (text) => this.#hear(attempt, text),
+      onOpen: () => this.#sendHello(attempt),
+      onText: (text) => this.#onText(attempt, text),
       onPong: () => {
-        attempt.heardAtMs = this.#deps.clock.nowMs();
+        attempt.receivedAtMs = this.#deps.clock.nowMs();
       },
       onClose: (reason, closed) => {
-        if (closed?.code === COPY_CLOSE_CODE) this.#refused(attempt, closed.text);
+        if (closed?.code === CLONE_CLOSE_CODE) this.#onRejectedAsClone(attempt, closed.text);
         if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onExpelled?.();
         this.#fail(attempt, reason);
       },
     });
   }
 
-  #greet(attempt: Attempt): void {
+  #sendHello(attempt: Attempt): void {
     if (this.#attempt !== attempt) return;
     const { host, agentVersion, runs } = this.#config;
-    const { plane, clock, log } = this.#deps;
-    this.#become({ state: "open", server: this.#status.server, lastError: undefined });
+    const { applier, clock, log } = this.#deps;
+    this.#setStatus({ state: "open", server: this.#status.server, lastError: undefined });
     log.info("connected to the config server", { server: this.#status.server });
-    attempt.heardAtMs = clock.nowMs();
-    const greeting = this.#deltas?.greeting(plane.unitHashes);
-    const units = greeting?.units ?? plane.unitHashes;
+    attempt.receivedAtMs = clock.nowMs();
+    const greeting = this.#deltas?.startSession(applier.unitHashes);
+    const units = greeting?.units ?? applier.unitHashes;
     const { pool, explain, credentials } = this.#deps;
-    credentials?.forgetParts();
+    credentials?.discardPartial();
     const speaks = [
       ...(greeting?.speaks ?? []),
       ...(pool === undefined ? [] : [SPEAKS_GOSSIP, speaksMembers(pool.tags)]),
@@ -236,25 +236,25 @@ export class ServerSession {
       ...(this.#deps.watch === undefined ? [] : [SPEAKS_WATCHES]),
       ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
     ];
-    const hello = { type: "hello", agentVersion, host, runs, ...plane.position, units } as const;
-    this.#say(attempt, speaks.length === 0 ? hello : { ...hello, speaks });
+    const hello = { type: "hello", agentVersion, host, runs, ...applier.position, units } as const;
+    this.#send(attempt, speaks.length === 0 ? hello : { ...hello, speaks });
     this.#keepAlive(attempt);
   }
 
-  #keepAlive(attempt: Attempt, isLastLook = false): void {
+  #keepAlive(attempt: Attempt, isFinalCheck = false): void {
     this.#timer?.cancel();
     // With slack, the last look would run with any other overdue timer, before the socket is read.
-    const [afterMs, slackMs] = isLastLook ? [SLACK_MS, 0] : [PING_INTERVAL_MS, SLACK_MS];
+    const [afterMs, slackMs] = isFinalCheck ? [SLACK_MS, 0] : [PING_INTERVAL_MS, SLACK_MS];
     const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
       // Time in which this thread could not listen (it compiled) is not the server's silence.
       const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);
-      attempt.heardAtMs += lateMs;
-      const silentMs = this.#deps.clock.nowMs() - attempt.heardAtMs;
+      attempt.receivedAtMs += lateMs;
+      const silentMs = this.#deps.clock.nowMs() - attempt.receivedAtMs;
       if (silentMs >= SILENCE_MAX_MS) {
         // Timers run before sockets are read. After a stall, the answer may be waiting there.
-        if (lateMs > 0 && !isLastLook) this.#keepAlive(attempt, true);
+        if (lateMs > 0 && !isFinalCheck) this.#keepAlive(attempt, true);
         else this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
         return;
       }
@@ -267,9 +267,9 @@ export class ServerSession {
     this.#timer = this.#deps.timers.after(afterMs - slackMs, ping, slackMs);
   }
 
-  #hear(attempt: Attempt, text: string): void {
+  #onText(attempt: Attempt, text: string): void {
     if (this.#attempt !== attempt) return;
-    attempt.heardAtMs = this.#deps.clock.nowMs();
+    attempt.receivedAtMs = this.#deps.clock.nowMs();
     if (this.#status.copyOf !== undefined) this.#status = { ...this.#status, copyOf: undefined };
     const message = parseServerMessage(text);
     if (!message.ok) {
@@ -292,7 +292,7 @@ export class ServerSession {
     attempt.work = attempt.work.then(async () => {
       if (this.#attempt !== attempt) return;
       try {
-        await this.#take(attempt, message.value);
+        await this.#handle(attempt, message.value);
       } catch (cause) {
         this.#fail(
           attempt,
@@ -302,15 +302,15 @@ export class ServerSession {
     });
   }
 
-  async #take(attempt: Attempt, message: ServerMessage): Promise<void> {
+  async #handle(attempt: Attempt, message: ServerMessage): Promise<void> {
     if (message.type === "units") this.#gather(attempt, message.units);
     else if (message.type === "manifest") await this.#readManifest(attempt, message.manifest);
     else if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
     else if (message.type === "delta") await this.#readDelta(attempt, message);
     else if (message.type === "gossip") this.#deps.pool?.replace(message.gossip);
     else if (message.type === "members") this.#changeMembers(attempt, message);
-    else if (message.type === "servers") this.#choice.hear(message);
-    else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
+    else if (message.type === "servers") this.#choice.update(message);
+    else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
     // Versions do not wait for an explanation.
     else if (message.type === "decision") void this.#explain(attempt, message.turn, message.id);
@@ -322,49 +322,53 @@ export class ServerSession {
     if (applied?.ok === false) this.#fail(attempt, applied.error);
   }
 
-  async #reportOwn(attempt: Attempt, turn: number): Promise<void> {
-    const answer = await this.#deps.ownReport?.().catch((cause: unknown) => {
+  async #reportOwn(attempt: Attempt, requestId: number): Promise<void> {
+    const hostReport = await this.#deps.ownReport?.().catch((cause: unknown) => {
       this.#deps.log.error("a report failed: this is a bug", { cause: String(cause) });
       return undefined;
     });
-    this.#say(attempt, {
+    this.#send(attempt, {
       type: "report",
-      turn,
-      ...(answer ? { answer } : { error: "see its log" }),
+      turn: requestId,
+      ...(hostReport ? { answer: hostReport } : { error: "see its log" }),
     });
   }
 
-  #upgrade(attempt: Attempt, turn: number, order: UpgradeOrder): void {
+  #upgrade(attempt: Attempt, requestId: number, order: UpgradeOrder): void {
     const done = this.#deps.upgrade?.(order);
     if (done === undefined) return;
     const reply = done.ok ? { answer: done.value } : { error: done.error };
-    this.#say(attempt, { type: "upgrade", turn, ...reply });
+    this.#send(attempt, { type: "upgrade", turn: requestId, ...reply });
   }
 
   /** It waits for no version, and no version waits for it. */
-  async #watch(attempt: Attempt, turn: number, watch: unknown): Promise<void> {
+  async #watch(attempt: Attempt, requestId: number, watch: unknown): Promise<void> {
     const read = await this.#deps.watch?.(watch).catch((cause: unknown) => {
       this.#deps.log.error("a watch failed: this is a bug", { cause: String(cause) });
       return undefined;
     });
     const reply = read?.ok ? { answer: read.value } : { error: read?.error ?? "see its log" };
-    this.#say(attempt, { type: "watch", turn, ...reply });
+    this.#send(attempt, { type: "watch", turn: requestId, ...reply });
   }
 
-  async #explain(attempt: Attempt, turn: number, id: string): Promise<void> {
+  async #explain(attempt: Attempt, requestId: number, id: string): Promise<void> {
     const { explain, log } = this.#deps;
     if (explain === undefined) return;
     try {
       const found = await explain(id);
       const reply = found.ok ? { answer: found.value } : { error: found.error };
-      this.#say(attempt, { type: "decision", turn, ...reply });
+      this.#send(attempt, { type: "decision", turn: requestId, ...reply });
     } catch (cause) {
       log.error("a decision cannot be explained: this is a bug", { cause: String(cause) });
-      this.#say(attempt, { type: "decision", turn, error: "the agent failed at it: see its log" });
+      this.#send(attempt, {
+        type: "decision",
+        turn: requestId,
+        error: "the agent failed at it: see its log",
+      });
     }
   }
 
-  #gather(attempt: Attempt, units: readonly Unit[]): void {
+  #gather(attempt: Attempt, units: readonly ConfigUnit[]): void {
     for (const unit of units) {
       if (attempt.arrived.has(unit.hash)) continue;
       attempt.arrived.set(unit.hash, unit);
@@ -374,26 +378,30 @@ export class ServerSession {
   }
 
   #gatherPacks(attempt: Attempt, packs: readonly string[]): void {
-    const failure = this.#deltas === undefined ? UNASKED_DELTA : this.#deltas.gather(packs);
+    const failure = this.#deltas === undefined ? UNEXPECTED_DELTA : this.#deltas.gather(packs);
     if (failure !== undefined) this.#fail(attempt, failure);
   }
 
   async #readDelta(attempt: Attempt, delta: DeltaMessage): Promise<void> {
-    if (this.#deltas === undefined) this.#fail(attempt, UNASKED_DELTA);
-    else await this.#judge(attempt, await this.#deltas.read(delta, this.#deps.plane.unitHashes));
+    if (this.#deltas === undefined) this.#fail(attempt, UNEXPECTED_DELTA);
+    else
+      await this.#applyVersion(
+        attempt,
+        await this.#deltas.read(delta, this.#deps.applier.unitHashes),
+      );
   }
 
   async #readManifest(attempt: Attempt, signed: SignedManifest): Promise<void> {
     const verified = await this.#deps.verify(signed);
-    if (verified.ok) this.#deltas?.heardManifest();
+    if (verified.ok) this.#deltas?.onFlatManifest();
     const { arrived } = attempt;
-    await this.#judge(
+    await this.#applyVersion(
       attempt,
       verified.ok ? ok({ manifest: verified.value, signed, arrived }) : verified,
     );
   }
 
-  async #judge(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
+  async #applyVersion(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
     if (this.#attempt !== attempt) return;
     if (!verified.ok) {
       // Without a believed manifest there is no version to answer for: whoever sent it is not our server.
@@ -404,7 +412,7 @@ export class ServerSession {
     const { manifest, signed, arrived } = verified.value;
     const { epoch, version } = manifest;
     const startMs = this.#deps.clock.nowMs();
-    const accepted = await this.#deps.plane.accept(manifest, signed, arrived);
+    const accepted = await this.#deps.applier.accept(manifest, signed, arrived);
     const ms = Math.round(this.#deps.clock.nowMs() - startMs);
     this.#deps.log.debug("version compiled", {
       version,
@@ -421,7 +429,7 @@ export class ServerSession {
     if (accepted.ok) {
       this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };
-      this.#say(attempt, { type: "ack", epoch, version });
+      this.#send(attempt, { type: "ack", epoch, version });
       return;
     }
     if (isAbandoned(accepted.error)) return;
@@ -434,20 +442,20 @@ export class ServerSession {
       version,
       reasons,
     });
-    this.#say(attempt, { type: "nack", epoch, version, reasons });
+    this.#send(attempt, { type: "nack", epoch, version, reasons });
   }
 
-  #say(attempt: Attempt, message: AgentMessage): void {
+  #send(attempt: Attempt, message: AgentMessage): void {
     if (this.#attempt === attempt) attempt.connection?.send(JSON.stringify(message));
   }
 
-  #refused(attempt: Attempt, reason: string): void {
+  #onRejectedAsClone(attempt: Attempt, reason: string): void {
     if (this.#attempt !== attempt) return;
-    const isNews = this.#status.copyOf === undefined;
-    const copyOf = firstInCopyReason(reason) ?? "another address";
+    const isFirst = this.#status.copyOf === undefined;
+    const copyOf = originalInCloneReason(reason) ?? "another address";
     this.#status = { ...this.#status, copyOf };
-    const { found, next } = copyTrouble(this.#config.host, copyOf);
-    if (isNews) this.#deps.log.error(found, { next });
+    const { found, next } = cloneWarning(this.#config.host, copyOf);
+    if (isFirst) this.#deps.log.error(found, { next });
   }
 
   #fail(attempt: Attempt, reason: string): void {
@@ -462,21 +470,21 @@ export class ServerSession {
     const level = this.#status.lastError === undefined ? "warn" : "debug";
     const message = "no config server; the last good version goes on";
     this.#deps.log[level](message, { server, reason, afterMs });
-    this.#become({ state: "waiting", server: undefined, lastError: reason });
+    this.#setStatus({ state: "waiting", server: undefined, lastError: reason });
     this.#timer = this.#deps.timers.after(afterMs, () => this.#connect());
   }
 
-  get trouble(): Trouble | undefined {
+  get warning(): AgentWarning | undefined {
     const { copyOf } = this.#status;
-    return copyOf === undefined ? undefined : copyTrouble(this.#config.host, copyOf);
+    return copyOf === undefined ? undefined : cloneWarning(this.#config.host, copyOf);
   }
 
-  #become(change: Pick<SessionStatus, "state" | "server"> & Partial<SessionStatus>): void {
+  #setStatus(change: Pick<SessionStatus, "state" | "server"> & Partial<SessionStatus>): void {
     this.#status = { ...this.#status, ...change, sinceMs: this.#deps.clock.nowMs() };
   }
 }
 
-const copyTrouble = (host: string, first: string): Trouble => ({
+const cloneWarning = (host: string, first: string): AgentWarning => ({
   found: `another machine serves as ${host}, at ${first}: this one is taken for a copy of it, and gets no configuration and no new certificates`,
   next: "join here with a token of its own: `meshctl token create --host NAME`, then `meshctl join`",
 });

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { isUrlList } from "../../api/session/server-list.ts";
 import { EXPELLED_FILE } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
-import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
 import { TrustBundle, type TrustRoots } from "../../pki/trust-bundle.ts";
 import { type ChoiceDeps, LEARNED_MAX, ServerChoice } from "./server-choice.ts";
 
@@ -70,15 +70,15 @@ export async function writeTrust(
 export async function openTrust(stateDir: string): Promise<TrustBundle> {
   const stored = await readTrust(stateDir);
   const trust = new TrustBundle(stored?.trustDomain ?? "");
-  const taken = trust.replace(stored?.roots ?? []);
-  if (taken.ok) return trust;
+  const replaced = trust.replace(stored?.roots ?? []);
+  if (replaced.ok) return trust;
   throw new Error(
-    `${join(stateDir, "trust.json")} is missing or damaged (${taken.error}): join again with a new token`,
+    `${join(stateDir, "trust.json")} is missing or damaged (${replaced.error}): join again with a new token`,
   );
 }
 
 async function readJson(path: string): Promise<unknown> {
-  const text = await readIfThere(path, STATE_BYTES_MAX);
+  const text = await readIfExists(path, STATE_BYTES_MAX);
   if (text === undefined) return undefined;
   try {
     return JSON.parse(text);

@@ -53,14 +53,14 @@ export interface AgentOptions {
   /** Beyond this many old processes with lasting connections, the oldest ends. Default 16. */
   readonly upgradeProcessesMax: number;
   /** What stood behind the executable's name: an upgrade starts with the same. */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   readonly excludeUids: readonly number[];
   readonly excludeCidrs: readonly string[];
   readonly excludePorts: readonly number[];
   /** Whether the admin socket may make a data thread throw or stall. */
   /** Probes may run programs. */
   readonly execProbes: boolean;
-  readonly takesFaults: boolean;
+  readonly allowsTestFaults: boolean;
   /** Set only in the demo's rootless mode. */
   readonly demo?: DemoHostConfig | undefined;
 }

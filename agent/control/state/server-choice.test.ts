@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { SPREAD_MS_MAX } from "../../api/session/server-list.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
-import { readIfThere } from "../../os/files/atomic-file.ts";
+import { readIfExists } from "../../os/files/atomic-file.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import { openServerChoice } from "./host-state.ts";
 import {
@@ -23,7 +23,7 @@ const choiceOf = (n: number): ServerChoice =>
 test("the hosts of a lost server spread over the other servers, and over the time that it named", () => {
   const moves = Array.from({ length: 400 }, (_, n) => {
     const choice = choiceOf(n);
-    choice.hear(THREE);
+    choice.update(THREE);
     expect(choice.servers[0]).toBe(A);
     return { waitMs: choice.failed(true), to: choice.servers[0] };
   });
@@ -37,7 +37,7 @@ test("the hosts of a lost server spread over the other servers, and over the tim
 
 test("every server is tried before the first pause, and only the last one gets the long timeout", () => {
   const choice = choiceOf(0);
-  choice.hear({ ...THREE, servers: [[A, "https://a2"], [B, "https://b2"], [C]] });
+  choice.update({ ...THREE, servers: [[A, "https://a2"], [B, "https://b2"], [C]] });
   const tried = Array.from({ length: 5 }, () => ({
     url: choice.servers[0],
     timeoutMs: choice.connectTimeoutMs,
@@ -65,11 +65,11 @@ test("every server is tried before the first pause, and only the last one gets t
 
 test("a server that left the list is tried last, the token's is never forgotten, and the rest is bounded", () => {
   const choice = choiceOf(0);
-  choice.hear(THREE);
-  choice.hear({ servers: [[A], [C]], spreadMs: 0 });
+  choice.update(THREE);
+  choice.update({ servers: [[A], [C]], spreadMs: 0 });
   expect(choice.servers).toEqual([A, C, B]);
   choice.failed(true);
-  for (let n = 0; n < 100; n++) choice.hear({ servers: [[`https://s${n}`]], spreadMs: 0 });
+  for (let n = 0; n < 100; n++) choice.update({ servers: [[`https://s${n}`]], spreadMs: 0 });
   expect(choice.servers).toHaveLength(LEARNED_MAX + 2);
   expect(choice.servers).toContain(A);
 });
@@ -83,8 +83,8 @@ test("learned servers survive a restart, but not a new join or a damaged file", 
       { host: "vm", trustDomain: "mesh.test", servers: [A], joinedAtMs },
       { random: new SeededRandom(1), log: SILENT_LOG },
     );
-  (await open(1)).hear(THREE);
-  while ((await readIfThere(file, 4_096)) === undefined) await Bun.sleep(1);
+  (await open(1)).update(THREE);
+  while ((await readIfExists(file, 4_096)) === undefined) await Bun.sleep(1);
   const { servers } = await open(1);
   expect([servers[0], servers.toSorted()]).toEqual([A, [A, B, C]]);
   expect((await open(2)).servers).toEqual([A]);

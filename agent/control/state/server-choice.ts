@@ -64,7 +64,7 @@ export class ServerChoice {
   }
 
   /** The session stays where it is. Servers that the list no longer names are tried last, because they may return. */
-  hear({ servers, spreadMs }: Omit<ServerList, "type">): void {
+  update({ servers, spreadMs }: Omit<ServerList, "type">): void {
     const rankOf = (urls: readonly string[]): string =>
       sha256Hex(`${this.#config.host} ${urls[0]}`);
     const ordered = interleaved([...servers].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));

@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "../../base/log.ts";
-import { type GrownThread, ThreadGrowth } from "./autoscaler.ts";
-import type { SharingFromThread, SharingToThread } from "./sharing-messages.ts";
+import { type ScaledThread, ThreadAutoscaler } from "./autoscaler.ts";
+import type { RebalanceFromThread, RebalanceToThread } from "./rebalance-messages.ts";
 import { ThreadDemand } from "./thread-demand.ts";
 
-const LOOK_MS = 500;
+const POLL_MS = 500;
 const QUIET_MS = 10_000;
 
 /** What is wanted look by look, of threads as busy as that. */
-function wanted(most: number, looks: readonly (readonly number[])[]): readonly number[] {
-  const demand = new ThreadDemand({ most, quietMs: QUIET_MS }, 0);
-  return looks.map((busy, at) => demand.threadsFor(busy, (at + 1) * LOOK_MS));
+function wanted(most: number, samples: readonly (readonly number[])[]): readonly number[] {
+  const demand = new ThreadDemand({ threadsMax: most, quietMs: QUIET_MS }, 0);
+  return samples.map((busy, at) => demand.threadsFor(busy, (at + 1) * POLL_MS));
 }
 
 test("a thread that is busy for a second gets another, one that is saturated gets three at once, up to the most there may be", () => {
@@ -22,7 +22,7 @@ test("a thread that is busy for a second gets another, one that is saturated get
 });
 
 test("threads end once fewer would have been enough all the time, and not before", () => {
-  const quiet = Array.from({ length: QUIET_MS / LOOK_MS }, () => [0.1, 0.1, 0.1, 0.1]);
+  const quiet = Array.from({ length: QUIET_MS / POLL_MS }, () => [0.1, 0.1, 0.1, 0.1]);
   expect(wanted(4, quiet).at(-2)).toBe(4);
   expect(wanted(4, quiet).at(-1)).toBe(2);
   const withBurst = quiet.with(3, [0.5, 0.5, 0.1, 0.1]);
@@ -31,17 +31,17 @@ test("threads end once fewer would have been enough all the time, and not before
 
 /** The other side of each thread: what it was told, and what it is made to answer. */
 function world(most: number) {
-  const told = new Map<number, SharingToThread[]>();
-  const threads: GrownThread[] = [];
+  const sent = new Map<number, RebalanceToThread[]>();
+  const threads: ScaledThread[] = [];
   const times: number[] = [];
   const clock = { ms: 0, nowMs: () => clock.ms };
-  const current = new Set<GrownThread>();
-  const start = (index: number): GrownThread => {
-    const life = told.size;
-    const messages: SharingToThread[] = [];
-    told.set(life, messages);
-    const thread: GrownThread = {
-      life,
+  const current = new Set<ScaledThread>();
+  const start = (index: number): ScaledThread => {
+    const life = sent.size;
+    const messages: RebalanceToThread[] = [];
+    sent.set(life, messages);
+    const thread: ScaledThread = {
+      serial: life,
       config: { index },
       tid: life,
       handle: { send: (message) => messages.push(message) },
@@ -51,8 +51,8 @@ function world(most: number) {
     threads.push(thread);
     return thread;
   };
-  const growth = new ThreadGrowth(
-    { most, quietMs: QUIET_MS },
+  const growth = new ThreadAutoscaler(
+    { threadsMax: most, quietMs: QUIET_MS },
     {
       clock,
       log: SILENT_LOG,
@@ -63,29 +63,29 @@ function world(most: number) {
     },
   );
   current.add(start(0));
-  const look = (...busy: readonly number[]): void => {
-    clock.ms += LOOK_MS;
-    for (const [at, part] of busy.entries()) times[at] = (times[at] ?? 0) + part * LOOK_MS;
-    growth.look();
+  const poll = (...busy: readonly number[]): void => {
+    clock.ms += POLL_MS;
+    for (const [at, part] of busy.entries()) times[at] = (times[at] ?? 0) + part * POLL_MS;
+    growth.poll();
   };
-  const thread = (at: number): GrownThread => threads[at] as GrownThread;
+  const thread = (at: number): ScaledThread => threads[at] as ScaledThread;
   return {
-    ...{ growth, threads, look, thread },
+    ...{ growth, threads, poll, thread },
     serves(at: number): void {
       current.add(thread(at));
       growth.serves(thread(at));
     },
-    says: (at: number, message: SharingFromThread) => growth.heard(thread(at), message),
-    last: (life: number) => told.get(life)?.at(-1),
-    all: (life: number) => told.get(life)?.map(({ type }) => type),
+    sendFrom: (at: number, message: RebalanceFromThread) => growth.onMessage(thread(at), message),
+    last: (life: number) => sent.get(life)?.at(-1),
+    all: (life: number) => sent.get(life)?.map(({ type }) => type),
   };
 }
 
 /** Two threads serve. */
 function grown() {
   const on = world(2);
-  on.look(0);
-  on.look(0.9);
+  on.poll(0);
+  on.poll(0.9);
   on.serves(1);
   return on;
 }
@@ -93,41 +93,41 @@ const SOCKETS = [{ fd: 7, name: "t1" }];
 
 test("a new thread opens its listeners once it serves the newest version, and is given half of the connections", () => {
   const on = world(2);
-  on.look(0);
-  on.look(0.9);
+  on.poll(0);
+  on.poll(0.9);
   expect(on.threads).toHaveLength(2);
   on.growth.serves(on.thread(1)); // an old version
   expect(on.all(1)).toEqual([]);
   on.serves(1);
   expect(on.all(1)).toEqual(["take_listeners"]);
-  expect(on.last(0)).toEqual({ type: "share", part: 0.5, to: [{ life: 1, epoll: 101 }] });
+  expect(on.last(0)).toEqual({ type: "share", part: 0.5, to: [{ serial: 1, epoll: 101 }] });
 });
 
 test("threads that come together share once, when the last of them serves", () => {
   const on = world(4);
-  on.look(0);
-  on.look(0.9);
+  on.poll(0);
+  on.poll(0.9);
   for (const at of [2, 1]) on.serves(at);
   expect(on.all(0)).toEqual([]);
   on.serves(3);
-  const to = [1, 2, 3].map((life) => ({ life, epoll: 100 + life }));
+  const to = [1, 2, 3].map((life) => ({ serial: life, epoll: 100 + life }));
   expect(on.last(0)).toEqual({ type: "share", part: 0.75, to });
   expect(on.all(0)).toEqual(["share"]);
 });
 
 test("a thread that ends gives its listeners to the first one, and gets them back when there is work again", () => {
   const on = grown();
-  for (let i = 0; i <= QUIET_MS / LOOK_MS + 2; i++) on.look(0, 0);
-  expect(on.last(1)).toEqual({ type: "give_listeners", set: 1, to: { life: 0, epoll: 100 } });
-  on.says(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
+  expect(on.last(1)).toEqual({ type: "give_listeners", set: 1, to: { serial: 0, epoll: 100 } });
+  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
   expect(on.last(0)).toEqual({ type: "take_listeners", set: 1, sockets: SOCKETS });
-  expect(on.last(1)).toEqual({ type: "leave", to: { life: 0, epoll: 100 } });
+  expect(on.last(1)).toEqual({ type: "leave", to: { serial: 0, epoll: 100 } });
   expect(on.growth.setsOf(on.thread(0))).toEqual([1]);
-  on.look(0.9);
+  on.poll(0.9);
   expect([on.last(1)?.type, on.threads.length]).toEqual(["stay", 2]);
-  on.says(1, { type: "stays" });
-  expect(on.last(0)).toEqual({ type: "give_listeners", set: 1, to: { life: 1, epoll: 101 } });
-  on.says(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "stays" });
+  expect(on.last(0)).toEqual({ type: "give_listeners", set: 1, to: { serial: 1, epoll: 101 } });
+  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
   expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: SOCKETS });
   expect(on.thread(1).stage).toBe("serves");
 });
@@ -135,37 +135,37 @@ test("a thread that ends gives its listeners to the first one, and gets them bac
 test("connections on their way to a thread that has died are nobody's", () => {
   const on = grown();
   const connections = [{ fd: 9, workload: "default/client" }];
-  on.says(0, { type: "gave_connections", to: 1, connections });
+  on.sendFrom(0, { type: "gave_connections", to: 1, connections });
   expect(on.last(1)).toEqual({ type: "take_connections", connections });
-  on.says(0, { type: "gave_connections", to: 5, connections: [] });
+  on.sendFrom(0, { type: "gave_connections", to: 5, connections: [] });
   expect(on.last(1)).toEqual({ type: "take_connections", connections });
 });
 
 test("while a successor is told of the listeners none changes hands, and those on their way arrive first", async () => {
   const on = grown();
-  for (let i = 0; i <= QUIET_MS / LOOK_MS + 2; i++) on.look(0, 0);
+  for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   let isStill = false;
-  const still = on.growth.hold().then(() => {
+  const still = on.growth.pause().then(() => {
     isStill = true;
   });
   await Promise.resolve();
   expect(isStill).toBe(false);
-  on.says(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
   await still;
-  on.look(0.9);
+  on.poll(0.9);
   expect(on.last(1)?.type).toBe("leave");
-  on.growth.goOn();
-  on.look(0.9);
-  on.look(0.9);
+  on.growth.resume();
+  on.poll(0.9);
+  on.poll(0.9);
   expect(on.last(1)?.type).toBe("stay");
 });
 
 test("a thread that died takes the listeners along that it had, and whoever waited for them opens others", () => {
   const on = grown();
-  for (let i = 0; i <= QUIET_MS / LOOK_MS + 2; i++) on.look(0, 0);
-  on.says(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
-  on.look(0.9);
-  on.says(1, { type: "stays" });
+  for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
+  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.poll(0.9);
+  on.sendFrom(1, { type: "stays" });
   const [first] = on.threads.splice(0, 1);
   if (first === undefined) throw new Error("there was no first thread");
   on.growth.ended(first);

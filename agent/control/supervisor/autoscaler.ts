@@ -5,68 +5,68 @@
 //                                                          ^-------- busy again, stays ------/
 import type { Clock } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
-import type { SharingFromThread, SharingToThread, ThreadPlace } from "./sharing-messages.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
+import type { RebalanceFromThread, RebalanceToThread, ThreadTarget } from "./rebalance-messages.ts";
 import { ThreadDemand, type ThreadDemandConfig } from "./thread-demand.ts";
 
-export interface GrownThread {
+export interface ScaledThread {
   /** Of each thread there ever was another. */
-  readonly life: number;
+  readonly serial: number;
   readonly config: { readonly index: number };
-  readonly handle: { send(message: SharingToThread): void };
+  readonly handle: { send(message: RebalanceToThread): void };
   readonly descriptors: { readonly epoll: number } | undefined;
   /** Undefined: not known yet. */
   readonly tid: number | undefined;
   stage: "loads" | "serves" | "leaves";
 }
 
-export interface ThreadGrowthDeps {
+export interface ThreadAutoscalerDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly log: Log;
-  readonly threads: () => readonly GrownThread[];
+  readonly threads: () => readonly ScaledThread[];
   /** How long that thread ran or waited for a core, in all. */
   timeMs(tid: number): number;
   start(index: number): void;
   /** It serves the newest version. */
-  isCurrent(thread: GrownThread): boolean;
+  isCurrent(thread: ScaledThread): boolean;
 }
 
 /** A thread this busy gives connections to others that have less to do, if it is for at least such a part of them. */
 const SHARES_FROM = 0.5;
 const PART_MIN = 0.2;
-const LOOK_CLOSELY_FROM = 0.2;
+const FAST_POLL_FROM = 0.2;
 /** After threads came. Each time it takes twice as long to the next: one heavy connection would go round for ever. */
 const SHARE_AGAIN_MS = 1_000;
 
-export class ThreadGrowth {
-  readonly #deps: ThreadGrowthDeps;
+export class ThreadAutoscaler {
+  readonly #deps: ThreadAutoscalerDeps;
   readonly #demand: ThreadDemand;
   /** Which thread accepts on each set of listeners, but the first one's own, which stays. */
-  readonly #holders = new Map<number, GrownThread>();
+  readonly #holders = new Map<number, ScaledThread>();
   /** For which thread a set was asked of its holder. */
-  readonly #moving = new Map<number, GrownThread>();
-  readonly #times = new WeakMap<GrownThread, number>();
-  readonly #busy = new WeakMap<GrownThread, number>();
-  #lookedMs: number;
+  readonly #moving = new Map<number, ScaledThread>();
+  readonly #times = new WeakMap<ScaledThread, number>();
+  readonly #busy = new WeakMap<ScaledThread, number>();
+  #polledMs: number;
   #shareAtMs = Number.POSITIVE_INFINITY;
   #shareEveryMs = SHARE_AGAIN_MS;
-  #isHeld = false;
-  #lastFirst: GrownThread | undefined;
-  #whenStill: (() => void)[] = [];
+  #isPaused = false;
+  #lastFirst: ScaledThread | undefined;
+  #pauseWaiters: (() => void)[] = [];
 
-  constructor(config: ThreadDemandConfig, deps: ThreadGrowthDeps) {
+  constructor(config: ThreadDemandConfig, deps: ThreadAutoscalerDeps) {
     this.#deps = deps;
-    this.#lookedMs = deps.clock.nowMs();
-    this.#demand = new ThreadDemand(config, this.#lookedMs);
+    this.#polledMs = deps.clock.nowMs();
+    this.#demand = new ThreadDemand(config, this.#polledMs);
   }
 
   /** To be called every LOOK_EVERY_MS, or less often while nothing isBusy. */
-  look(): void {
+  poll(): void {
     const nowMs = this.#deps.clock.nowMs();
-    const sinceMs = Math.max(1, nowMs - this.#lookedMs);
-    this.#lookedMs = nowMs;
+    const sinceMs = Math.max(1, nowMs - this.#polledMs);
+    this.#polledMs = nowMs;
     const serving = this.#all("serves").filter((one) => this.#measure(one, sinceMs));
-    if (this.#isHeld || serving.length === 0) return;
+    if (this.#isPaused || serving.length === 0) return;
     for (const one of this.#all("loads")) this.serves(one);
     const isChanging = this.#moving.size + this.#all("loads").length > 0;
     if (isChanging || serving.length < this.#all("serves").length) return;
@@ -74,16 +74,16 @@ export class ThreadGrowth {
     const wanted = this.#demand.threadsFor(busy, nowMs);
     if (wanted > serving.length) this.#grow(wanted - serving.length);
     else if (wanted < serving.length) this.#shrink(serving.length - wanted);
-    else if (nowMs >= this.#shareAtMs) this.#share();
+    else if (nowMs >= this.#shareAtMs) this.#rebalance();
   }
 
   /** Some thread may soon need others. */
   get isBusy(): boolean {
-    return this.#deps.threads().some((one) => (this.#busy.get(one) ?? 0) >= LOOK_CLOSELY_FROM);
+    return this.#deps.threads().some((one) => (this.#busy.get(one) ?? 0) >= FAST_POLL_FROM);
   }
 
   /** False: it was busy with a new version, or with its own start. */
-  #measure(thread: GrownThread, sinceMs: number): boolean {
+  #measure(thread: ScaledThread, sinceMs: number): boolean {
     const before = this.#times.get(thread);
     this.#times.delete(thread);
     if (thread.tid === undefined || !this.#deps.isCurrent(thread)) return false;
@@ -93,11 +93,11 @@ export class ThreadGrowth {
     return before !== undefined;
   }
 
-  get #first(): GrownThread | undefined {
+  get #first(): ScaledThread | undefined {
     return this.#deps.threads().find(({ config }) => config.index === 0);
   }
 
-  #all(stage: GrownThread["stage"]): readonly GrownThread[] {
+  #all(stage: ScaledThread["stage"]): readonly ScaledThread[] {
     return this.#deps.threads().filter((one) => one.stage === stage);
   }
 
@@ -121,16 +121,16 @@ export class ThreadGrowth {
     for (const { config } of others.slice(-fewer)) this.#move(config.index, first);
   }
 
-  #move(set: number, to: GrownThread): void {
-    const place = placeOf(to);
-    if (place === undefined || this.#moving.has(set)) return;
+  #move(set: number, to: ScaledThread): void {
+    const target = targetOf(to);
+    if (target === undefined || this.#moving.has(set)) return;
     const holder = this.#holders.get(set);
     this.#moving.set(set, to);
     if (holder === undefined) this.#moved(set, []);
-    else holder.handle.send({ type: "give_listeners", set, to: place });
+    else holder.handle.send({ type: "give_listeners", set, to: target });
   }
 
-  #moved(set: number, sockets: readonly KeptDescriptor[]): void {
+  #moved(set: number, sockets: readonly NamedDescriptor[]): void {
     const to = this.#moving.get(set);
     this.#moving.delete(set);
     this.#holders.delete(set);
@@ -141,27 +141,27 @@ export class ThreadGrowth {
     else for (const one of this.#all("serves")) if (one.config.index === set) this.#leave(one, to);
   }
 
-  #began(thread: GrownThread): void {
+  #began(thread: ScaledThread): void {
     thread.stage = "serves";
     this.#busy.set(thread, 0);
     this.#shareEveryMs = SHARE_AGAIN_MS;
-    if (this.#all("loads").length === 0) this.#share(); // once for all that came together
+    if (this.#all("loads").length === 0) this.#rebalance(); // once for all that came together
   }
 
-  #leave(thread: GrownThread, to: GrownThread): void {
-    const place = placeOf(to);
+  #leave(thread: ScaledThread, to: ScaledThread): void {
+    const target = targetOf(to);
     thread.stage = "leaves";
-    if (place !== undefined) thread.handle.send({ type: "leave", to: place });
+    if (target !== undefined) thread.handle.send({ type: "leave", to: target });
   }
 
   /** What is busier than the others gives them some of its connections. */
-  #share(): void {
+  #rebalance(): void {
     const serving = this.#all("serves").map((thread) => ({
       thread,
       busy: this.#busy.get(thread) ?? 0,
     }));
     const mean = serving.reduce((sum, { busy }) => sum + busy, 0) / serving.length;
-    const to = serving.flatMap(({ thread, busy }) => (busy < mean ? (placeOf(thread) ?? []) : []));
+    const to = serving.flatMap(({ thread, busy }) => (busy < mean ? (targetOf(thread) ?? []) : []));
     for (const { thread, busy } of serving) {
       const part = 1 - mean / busy;
       if (busy >= SHARES_FROM && part >= PART_MIN) thread.handle.send({ type: "share", part, to });
@@ -171,8 +171,8 @@ export class ThreadGrowth {
   }
 
   /** It serves a version. */
-  serves(thread: GrownThread): void {
-    if (this.#isHeld || !this.#deps.isCurrent(thread)) return;
+  serves(thread: ScaledThread): void {
+    if (this.#isPaused || !this.#deps.isCurrent(thread)) return;
     if (thread.stage === "loads") this.#move(thread.config.index, thread);
     else if (thread === this.#first && thread !== this.#lastFirst) {
       this.#lastFirst = thread;
@@ -185,16 +185,16 @@ export class ThreadGrowth {
     if (first !== undefined) for (const one of this.#all("leaves")) this.#leave(one, first);
   }
 
-  heard(thread: GrownThread, message: SharingFromThread): void {
+  onMessage(thread: ScaledThread, message: RebalanceFromThread): void {
     switch (message.type) {
       case "gave_listeners":
         if (message.sockets === undefined) this.#moving.delete(message.set);
         else this.#moved(message.set, message.sockets);
-        this.#tellStill();
+        this.#resolvePause();
         return;
       case "gave_connections": {
         // If that thread has died since, they ended with it.
-        const to = this.#deps.threads().find(({ life }) => life === message.to);
+        const to = this.#deps.threads().find(({ serial }) => serial === message.to);
         to?.handle.send({ type: "take_connections", connections: message.connections });
         return;
       }
@@ -206,43 +206,43 @@ export class ThreadGrowth {
   }
 
   /** Its sockets are closed. */
-  ended(thread: GrownThread): void {
+  ended(thread: ScaledThread): void {
     for (const set of this.setsOf(thread)) {
       this.#holders.delete(set);
       this.#moving.delete(set); // its answer will not come
     }
-    this.#tellStill();
+    this.#resolvePause();
   }
 
   /** A process before this one had more threads. */
-  holds(first: GrownThread, sets: Iterable<number>): void {
+  assignInherited(first: ScaledThread, sets: Iterable<number>): void {
     for (const set of sets) if (set !== first.config.index) this.#holders.set(set, first);
   }
 
   /** Beside what it opened as it began. */
-  setsOf(thread: GrownThread): readonly number[] {
+  setsOf(thread: ScaledThread): readonly number[] {
     return [...this.#holders].flatMap(([set, holder]) => (holder === thread ? [set] : []));
   }
 
   /** From now on no listener changes hands. Resolves when none is on its way. */
-  hold(): Promise<void> {
-    this.#isHeld = true;
+  pause(): Promise<void> {
+    this.#isPaused = true;
     return new Promise((resolve) => {
-      this.#whenStill.push(resolve);
-      this.#tellStill();
+      this.#pauseWaiters.push(resolve);
+      this.#resolvePause();
     });
   }
 
-  #tellStill(): void {
-    if (this.#isHeld && this.#moving.size === 0)
-      for (const tell of this.#whenStill.splice(0)) tell();
+  #resolvePause(): void {
+    if (this.#isPaused && this.#moving.size === 0)
+      for (const resolve of this.#pauseWaiters.splice(0)) resolve();
   }
 
-  goOn(): void {
-    this.#isHeld = false;
+  resume(): void {
+    this.#isPaused = false;
     this.#leaveAll();
   }
 }
 
-const placeOf = ({ life, descriptors }: GrownThread): ThreadPlace | undefined =>
-  descriptors && { life, epoll: descriptors.epoll };
+const targetOf = ({ serial, descriptors }: ScaledThread): ThreadTarget | undefined =>
+  descriptors && { serial, epoll: descriptors.epoll };

@@ -5,7 +5,7 @@ const DEATHS_MAX = 5;
 /** An agent lives for months: what happens once a week is worth a report, and no end. */
 export const DEATHS_WINDOW_MS = 600_000;
 
-export class DeathRate {
+export class CrashLoopDetector {
   /** When threads died, DEATHS_MAX of them at most. */
   readonly #atMs: number[] = [];
 

@@ -6,22 +6,27 @@ import type { ThreadCalls } from "../../observe/logs/taps.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "../../observe/metrics/series.ts";
 import type { LeftBehind } from "../../os/loop/leaked-fds.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
-import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
-import type { NameNews, ToldName } from "../../policy/resolved-hosts.ts";
+import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
+import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { LogDestination } from "../../policy/telemetry.ts";
-import type { GrownThread } from "./autoscaler.ts";
-import type { MovingFromThread } from "./moving-messages.ts";
+import type { ScaledThread } from "./autoscaler.ts";
+import type { HandoverFromThread } from "./handover-messages.ts";
 import { SnapshotFeed } from "./snapshot-feed.ts";
-import { Pulse } from "./stall-detector.ts";
-import type { HeartbeatNews, ThreadConfig, ThreadEvents, ThreadHandle } from "./thread-messages.ts";
+import { StallDetector } from "./stall-detector.ts";
+import type {
+  HeartbeatEvent,
+  ThreadConfig,
+  ThreadEvents,
+  ThreadHandle,
+} from "./thread-messages.ts";
 
 export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
   writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
   /** See agent/control/admin/tap.ts. */
-  onWatched?(turn: number, calls: ThreadCalls): void;
+  onWatched?(requestId: number, calls: ThreadCalls): void;
   /** See FromThread. */
   onHostLost(host: string): void;
   readonly clock: Pick<Clock, "nowMs">;
@@ -30,29 +35,29 @@ export interface DataThreadsDeps {
   /** Closes the sockets of a thread that runs no more, and gives its memory back. `sets`: whose listeners it had. */
   closeLeftBehind(left: LeftBehind, sets: readonly number[]): void;
   /** A thread ended that was not needed any more. */
-  onFewer(): void;
+  onScaledDown(): void;
   /** Host names of endpoints: agent/control/host/dns-cache.ts. */
   readonly names: {
     used(name: string): void;
-    hear(news: NameNews): void;
-    readonly told: readonly ToldName[];
+    onLookupEvent(event: ResolutionEvent): void;
+    readonly results: readonly ResolvedHost[];
     readonly wanted: readonly string[];
   };
   /** Keys of token issuers: agent/control/identity/jwks-refresher.ts. */
   readonly issuerKeys: {
     wanted(url: string): void;
-    readonly told: readonly ToldKeys[];
+    readonly keySets: readonly JwksUpdate[];
   };
   /** Another program may have changed the host. */
   onHostChanged(): void;
-  onHeartbeatNews(news: HeartbeatNews): void;
+  onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
-  onMoving?(thread: Thread, message: MovingFromThread): void;
+  onMoving?(thread: Thread, message: HandoverFromThread): void;
   /** All threads serve this version. */
   onServing(epoch: number, version: number): void;
   onSeries?(series: SeriesAnnouncement): void;
   /** The agent cannot go on; the error says why, for the operator. */
-  onUnable(error: Error): void;
+  onFatal(error: Error): void;
 }
 
 /** One thread's numbers and what they are called. */
@@ -61,14 +66,14 @@ export interface ThreadSeries extends TableView {
 }
 
 /** Threads that come and go. */
-export interface Growth {
-  readonly most: number;
+export interface Autoscaling {
+  readonly threadsMax: number;
   /** See ThreadDemandConfig. */
   readonly quietMs: number;
   configOf(index: number): ThreadConfig;
 }
 
-export interface Thread extends GrownThread {
+export interface Thread extends ScaledThread {
   readonly handle: ThreadHandle;
   readonly feed: SnapshotFeed;
   config: ThreadConfig;
@@ -77,25 +82,25 @@ export interface Thread extends GrownThread {
   isDrained: boolean;
   tid: number | undefined;
   descriptors: LeftBehind["descriptors"] | undefined;
-  belongings: LeftBehind["belongings"];
+  resources: LeftBehind["resources"];
   /** Who waits for its sockets. */
-  tellSockets: ((sockets: readonly KeptDescriptor[]) => void) | undefined;
+  resolveSockets: ((sockets: readonly NamedDescriptor[]) => void) | undefined;
   /** Callers that wait for the list of redirected connections. */
-  tellCalls: ((calls: readonly RedirectedCall[]) => void) | undefined;
+  resolveCalls: ((calls: readonly RedirectedCall[]) => void) | undefined;
   /** Who waits until it takes nothing any more. */
-  tellEnded: (() => void) | undefined;
+  resolveEnded: (() => void) | undefined;
   /** Told to end. */
   isEnding: boolean;
   /** Its beat when it was last asked for a sign of life. */
-  askedAt: number | undefined;
-  readonly pulse: Pulse;
+  beatAtPing: number | undefined;
+  readonly stallDetector: StallDetector;
 }
 
 export const beatOf = ({ beat }: ThreadConfig): number => Atomics.load(new Int32Array(beat), 0);
 
 /** It has just been started, and told nothing. */
-export const newThread = (life: number, config: ThreadConfig, handle: ThreadHandle): Thread => ({
-  life,
+export const newThread = (serial: number, config: ThreadConfig, handle: ThreadHandle): Thread => ({
+  serial,
   tid: undefined,
   stage: config.opensListeners ? "serves" : "loads",
   handle,
@@ -105,11 +110,11 @@ export const newThread = (life: number, config: ThreadConfig, handle: ThreadHand
   serving: { epoch: -1, version: -1 },
   isDrained: false,
   descriptors: undefined,
-  belongings: { mappings: [], descriptors: [] },
-  tellSockets: undefined,
-  tellCalls: undefined,
-  tellEnded: undefined,
+  resources: { mappings: [], descriptors: [] },
+  resolveSockets: undefined,
+  resolveCalls: undefined,
+  resolveEnded: undefined,
   isEnding: false,
-  askedAt: undefined,
-  pulse: new Pulse(config.beat),
+  beatAtPing: undefined,
+  stallDetector: new StallDetector(config.beat),
 });

@@ -9,7 +9,7 @@ import type { Endpoint } from "../../policy/clusters.ts";
 import { PIECE_ITEMS_MAX, SnapshotAssembly } from "../../policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { DEATHS_WINDOW_MS } from "./crash-loop.ts";
-import type { DataThreadsDeps, Growth } from "./data-thread.ts";
+import type { Autoscaling, DataThreadsDeps } from "./data-thread.ts";
 import { DataThreads } from "./data-threads.ts";
 import type { ThreadConfig, ThreadEvents, ThreadHandle, ToThread } from "./thread-messages.ts";
 
@@ -20,9 +20,9 @@ const config = (index: number): ThreadConfig => ({
   index,
   seed: 1,
   slots: SLOTS,
-  held: new SharedArrayBuffer(64),
+  slotUsage: new SharedArrayBuffer(64),
   beat: new SharedArrayBuffer(4),
-  takesFaults: false,
+  allowsTestFaults: false,
   buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] },
   connectionsMax: 10,
   callerSlots: { first: 0, count: 2 },
@@ -45,15 +45,15 @@ const config = (index: number): ThreadConfig => ({
   resumesSessions: true,
   isRedirected: false,
   watchesHost: false,
-  holdsCalls: false,
-  ...{ resolvers: [], standIns: [], searchDomains: [] },
+  checksConnects: false,
+  ...{ resolvers: [], fallbackResolvers: [], searchDomains: [] },
   dns: undefined,
   notifySocket: undefined,
   opensListeners: true,
-  hearsDatagrams: true,
+  receivesDatagrams: true,
   kept: [],
-  credentialPlaces: [],
-  challengePlace: "",
+  credentialDirs: [],
+  challengeDir: "",
 });
 const snapshot = (version: number, endpoints = 1): Snapshot => ({
   epoch: 1,
@@ -69,7 +69,7 @@ const snapshot = (version: number, endpoints = 1): Snapshot => ({
 
 /** The other side: keeps what it is told, and takes pieces in when the test says so. */
 class FakeThread implements ThreadHandle {
-  readonly told: ToThread[] = [];
+  readonly received: ToThread[] = [];
   readonly events: ThreadEvents;
   readonly #assembly = new SnapshotAssembly();
   #untaken = 0;
@@ -82,7 +82,7 @@ class FakeThread implements ThreadHandle {
   }
 
   send(message: ToThread): void {
-    this.told.push(message);
+    this.received.push(message);
     if (message.type === "snapshot") this.#untaken++;
   }
 
@@ -95,28 +95,30 @@ class FakeThread implements ThreadHandle {
   }
 
   /** One turn of its loop. */
-  turn(): void {
-    const [first] = this.told;
+  iterate(): void {
+    const [first] = this.received;
     if (first?.type === "start") Atomics.add(new Int32Array(first.config.beat), 0, 1);
   }
 
   /** Takes in what came; returns how many pieces lay there at once. */
   take(): number {
-    const lay = this.#untaken;
-    const pieces = this.told.flatMap((m) => (m.type === "snapshot" ? [m.piece] : [])).slice(-lay);
+    const queued = this.#untaken;
+    const pieces = this.received
+      .flatMap((m) => (m.type === "snapshot" ? [m.piece] : []))
+      .slice(-queued);
     this.#untaken = 0;
-    for (const piece of lay > 0 ? pieces : []) {
+    for (const piece of queued > 0 ? pieces : []) {
       const whole = this.#assembly.add(structuredClone(piece));
       if (whole !== undefined) this.serve(whole.epoch, whole.version);
       this.events.onMessage({ type: "taken" });
     }
-    return lay;
+    return queued;
   }
 
   /** Takes in all there is, a turn after the other; returns the most that lay there at once. */
   takeAll(): number {
     let most = 0;
-    for (let lay = this.take(); lay > 0; lay = this.take()) most = Math.max(most, lay);
+    for (let queued = this.take(); queued > 0; queued = this.take()) most = Math.max(most, queued);
     return most;
   }
 
@@ -125,9 +127,14 @@ class FakeThread implements ThreadHandle {
   }
 }
 
-const NO_NAMES: DataThreadsDeps["names"] = { used() {}, hear() {}, told: [], wanted: [] };
+const NO_NAMES: DataThreadsDeps["names"] = {
+  used() {},
+  onLookupEvent() {},
+  results: [],
+  wanted: [],
+};
 
-function start(count: number, names = NO_NAMES, growth?: Growth, log = SILENT_LOG) {
+function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILENT_LOG) {
   const spawned: FakeThread[] = [];
   const served: number[] = [];
   const unable: string[] = [];
@@ -139,7 +146,7 @@ function start(count: number, names = NO_NAMES, growth?: Growth, log = SILENT_LO
   const threads = new DataThreads({
     log,
     names,
-    issuerKeys: { wanted: () => {}, told: [] },
+    issuerKeys: { wanted: () => {}, keySets: [] },
     clock: { nowMs: () => clock.nowMs() + later.ms },
     timers: clock,
     spawn: (events) => {
@@ -150,11 +157,11 @@ function start(count: number, names = NO_NAMES, growth?: Growth, log = SILENT_LO
     closeLeftBehind: ({ descriptors }) => closed.push(descriptors.epoll),
     writeAccess() {},
     onHostChanged: () => {},
-    onHeartbeatNews: () => {},
-    onFewer: () => fewer.push(clock.nowMs()),
+    onHeartbeatEvent: () => {},
+    onScaledDown: () => fewer.push(clock.nowMs()),
     onHostLost: () => {},
     onServing: (_epoch, version) => served.push(version),
-    onUnable: (error) => unable.push(error.message),
+    onFatal: (error) => unable.push(error.message),
   });
   threads.start(
     Array.from({ length: count }, (_, index) => config(index)),
@@ -188,7 +195,7 @@ test("no two pieces of a snapshot lie before a thread at once, and a newer one o
   threads.setSnapshot(snapshot(2, 2 * PIECE_ITEMS_MAX));
   expect(thread(0).takeAll()).toBe(1);
   expect(served).toEqual([2]);
-  expect(thread(0).told.filter((m) => m.type === "snapshot")).toHaveLength(11 + 2);
+  expect(thread(0).received.filter((m) => m.type === "snapshot")).toHaveLength(11 + 2);
 });
 
 test("redirected connections are told by all threads, and whether one of them was too busy to answer", async () => {
@@ -200,7 +207,7 @@ test("redirected connections are told by all threads, and whether one of them wa
   };
   const all = threads.redirectedCalls();
   for (const index of [0, 1]) {
-    expect(thread(index).told.at(-1)).toEqual({ type: "list_redirected" });
+    expect(thread(index).received.at(-1)).toEqual({ type: "list_redirected" });
     thread(index).events.onMessage({ type: "redirected_calls", calls: [call] });
   }
   expect(await all).toEqual({ calls: [call, call], isWhole: true });
@@ -215,10 +222,10 @@ test("threads that start under the level debug write debug lines, and all follow
   const { threads, spawned } = start(2, NO_NAMES, undefined, log);
   for (const isDebug of [false, true]) {
     log.isDebug = isDebug;
-    threads.followLogLevel();
+    threads.syncLogLevel();
   }
-  const switches = ({ told }: FakeThread) =>
-    told.flatMap((m) => (m.type === "debug" ? m.isOn : []));
+  const switches = ({ received }: FakeThread) =>
+    received.flatMap((m) => (m.type === "debug" ? m.isOn : []));
   expect(spawned.map(switches)).toEqual(Array(2).fill([true, false, true]));
   expect(start(1).spawned.map(switches)).toEqual([[]]);
 });
@@ -234,37 +241,41 @@ test("a replacement gets the keys and the last snapshot, and the death of a thre
   thread(2).takeAll();
   expect(
     thread(2)
-      .told.map((m) => m.type)
+      .received.map((m) => m.type)
       .slice(0, 2),
   ).toEqual(["start", "keys"]);
-  expect(thread(2).told[0]).toMatchObject({ type: "start", config: { index: 0 } });
+  expect(thread(2).received[0]).toMatchObject({ type: "start", config: { index: 0 } });
   thread(1).takeAll();
   expect(served).toEqual([1, 2]);
   expect([threads.restarts, threads.count]).toEqual([1, 2]);
 });
 
 test("names are looked up by one thread for all, and who comes in a dead one's place knows what the others know", () => {
-  const told = [{ name: "db.example", places: ["192.0.2.1"], first: "192.0.2.1" }];
+  const received = [{ name: "db.example", positions: ["192.0.2.1"], first: "192.0.2.1" }];
   const used: string[] = [];
   const names = {
     ...NO_NAMES,
     used: (name: string) => used.push(name),
     wanted: ["db.example"],
-    told,
+    results: received,
   };
   const { threads, thread } = start(2, names);
-  const heard = (index: number): unknown[] =>
-    thread(index).told.filter(({ type }) => type === "look_up" || type === "names");
+  const nameMessages = (index: number): unknown[] =>
+    thread(index).received.filter(({ type }) => type === "look_up" || type === "names");
   const lookUp = { type: "look_up", names: ["db.example"], dropped: [] };
-  expect([heard(0), heard(1)]).toEqual([
-    [{ type: "names", names: told }, lookUp],
-    [{ type: "names", names: told }],
+  expect([nameMessages(0), nameMessages(1)]).toEqual([
+    [{ type: "names", names: received }, lookUp],
+    [{ type: "names", names: received }],
   ]);
   thread(1).events.onMessage({ type: "name_used", name: "api.example" });
   threads.lookUp(used, []);
-  expect(thread(0).told.at(-1)).toEqual({ type: "look_up", names: ["api.example"], dropped: [] });
+  expect(thread(0).received.at(-1)).toEqual({
+    type: "look_up",
+    names: ["api.example"],
+    dropped: [],
+  });
   thread(0).events.onExit("gone");
-  expect(heard(2)).toEqual([{ type: "names", names: told }, lookUp]);
+  expect(nameMessages(2)).toEqual([{ type: "names", names: received }, lookUp]);
 });
 
 test("what a dead thread left open is closed, and what it counted stays counted, beside what its replacement counts", () => {
@@ -278,7 +289,7 @@ test("what a dead thread left open is closed, and what it counted stays counted,
       type: "started",
       series: table.memory,
       descriptors,
-      belongings: NOTHING,
+      resources: NOTHING,
       tid: 1,
     });
     table.counter("requests_total", { code: "200" }).add(requests);
@@ -295,7 +306,7 @@ test("threads are stopped once each takes nothing more, or after half a second",
   const { threads, clock, thread } = start(2);
   const stopped = threads.stop();
   const all = [thread(0), thread(1)];
-  expect(all.map(({ told }) => told.at(-1)?.type)).toEqual(["end", "end"]);
+  expect(all.map(({ received }) => received.at(-1)?.type)).toEqual(["end", "end"]);
   thread(0).events.onMessage({ type: "ended" });
   clock.pass(499);
   await Promise.resolve();
@@ -321,7 +332,7 @@ test("a replacement logs accesses as was asked last", () => {
   const { threads, thread } = start(1);
   threads.setAccessLog("errors");
   thread(0).events.onExit("gone");
-  expect(thread(1).told[0]).toEqual({
+  expect(thread(1).received[0]).toEqual({
     type: "start",
     config: { ...config(0), accessLog: "errors" },
   });
@@ -335,25 +346,25 @@ test("a thread that cannot listen ends the agent in its own words, and none is s
 
 test("a thread whose loop stands still for 2 s is ended and replaced, the others and the process go on", () => {
   const { threads, clock, spawned, unable, thread } = start(2);
-  const turnBoth = (): void => {
-    thread(0).turn();
-    thread(1).turn();
+  const iterateBoth = (): void => {
+    thread(0).iterate();
+    thread(1).iterate();
   };
-  for (let i = 0; i < 4; i++, clock.pass(500)) turnBoth();
-  for (let i = 0; i < 4; i++, clock.pass(500)) thread(1).turn();
+  for (let i = 0; i < 4; i++, clock.pass(500)) iterateBoth();
+  for (let i = 0; i < 4; i++, clock.pass(500)) thread(1).iterate();
   expect([thread(0).ended, thread(1).ended]).toEqual([
     expect.stringContaining("stalled"),
     undefined,
   ]);
   thread(0).events.onExit(thread(0).ended ?? "");
-  for (let i = 0; i < 10; i++, clock.pass(500)) thread(1).turn();
+  for (let i = 0; i < 10; i++, clock.pass(500)) thread(1).iterate();
   expect([spawned.length, threads.restarts, unable.length]).toEqual([3, 1, 0]);
   expect(thread(2).ended).toBeUndefined(); // it may take longer to load than to turn
 });
 
 test("a thread that cannot be ended ends the agent", () => {
   const { clock, unable, thread } = start(1);
-  thread(0).turn();
+  thread(0).iterate();
   clock.until(() => thread(0).ended !== undefined);
   expect(thread(0).ended).toContain("stalled");
   clock.pass(1_900);
@@ -368,7 +379,7 @@ test.each([
 ])("a stalled thread is replaced if the news of its exit %s", (_, exitDelayMs, passedMs) => {
   const { clock, unable, spawned, thread } = start(1);
   thread(0).exitDelayMs = exitDelayMs;
-  thread(0).turn();
+  thread(0).iterate();
   clock.until(() => thread(0).ended !== undefined);
   if (exitDelayMs === 0) clock.stall(passedMs);
   else clock.pass(passedMs);
@@ -398,7 +409,7 @@ test("threads that die now and then are replaced for as long as the agent lives;
       type: "started",
       series: table.memory,
       descriptors: { epoll: i, ring: undefined },
-      belongings: NOTHING,
+      resources: NOTHING,
       tid: 1,
     });
     for (const one of series) events.onMessage({ type: "series", series: one });
@@ -422,12 +433,12 @@ test("draining is over when every thread says so or is dead, and who dies then i
   const over = threads.drain().then(() => {
     isOver = true;
   });
-  for (const one of spawned) expect(one.told.at(-1)).toEqual({ type: "drain" });
-  thread(0).events.onMessage({ type: "drained", belongings: NOTHING });
+  for (const one of spawned) expect(one.received.at(-1)).toEqual({ type: "drain" });
+  thread(0).events.onMessage({ type: "drained", resources: NOTHING });
   thread(1).events.onExit("gone");
   await Promise.resolve();
   expect(isOver).toBe(false);
-  thread(2).events.onMessage({ type: "drained", belongings: NOTHING });
+  thread(2).events.onMessage({ type: "drained", resources: NOTHING });
   await over;
   expect(spawned).toHaveLength(3);
 });
@@ -437,14 +448,14 @@ test.each([
   ["drains", 1],
   ["drains while an upgrade fails", 1],
 ])("a saturated agent that %s has %d thread(s)", (state, count) => {
-  const growth = { most: 2, quietMs: 10_000, configOf: config };
+  const growth = { threadsMax: 2, quietMs: 10_000, configOf: config };
   using _saturated = spyOn(threadTime, "threadTimeMs").mockImplementation(() => clock.nowMs());
   const { threads, spawned, clock, thread } = start(1, NO_NAMES, growth);
   thread(0).events.onMessage({
     type: "started",
     tid: 1,
     descriptors: { epoll: 3, ring: undefined },
-    belongings: NOTHING,
+    resources: NOTHING,
     series: new SharedArrayBuffer(8),
   });
   threads.setSnapshot(snapshot(1));
@@ -452,7 +463,7 @@ test.each([
   if (state !== "serves") void threads.drain();
   if (state.endsWith("fails")) threads.resume();
   for (let i = 0; i < 20; i++) {
-    for (const one of spawned) one.turn();
+    for (const one of spawned) one.iterate();
     clock.pass(250);
   }
   expect(spawned).toHaveLength(count);
@@ -460,7 +471,7 @@ test.each([
 
 test("a thread that has nothing left to do ends, is not replaced, and is no death", () => {
   const { threads, spawned, fewer, unable, thread } = start(2);
-  for (let i = 0; i < 2; i++) thread(1).events.onMessage({ type: "drained", belongings: NOTHING });
+  for (let i = 0; i < 2; i++) thread(1).events.onMessage({ type: "drained", resources: NOTHING });
   expect([thread(1).ended, thread(0).ended]).toEqual(["it has nothing left to do", undefined]);
   thread(1).events.onExit("it has nothing left to do");
   expect([threads.count, spawned.length, threads.restarts, fewer.length]).toEqual([1, 2, 0, 1]);
@@ -470,9 +481,9 @@ test("a thread that has nothing left to do ends, is not replaced, and is no deat
 test("what a dead thread held is given back, once, and what others hold or all know stays", () => {
   const { thread } = start(2);
   const slotsOf = (index: number): SharedSlots => {
-    const [first] = thread(index).told;
+    const [first] = thread(index).received;
     if (first?.type !== "start") throw new Error("a thread is told its configuration first");
-    return new SharedSlots(first.config.slots, first.config.held);
+    return new SharedSlots(first.config.slots, first.config.slotUsage);
   };
   const [doomed, other] = [slotsOf(0), slotsOf(1)];
   doomed.hold(3, 1);
@@ -490,13 +501,13 @@ test("what a dead thread held is given back, once, and what others hold or all k
 
 test("threads that were asked owe a turn of their loop, and a new one in a dead one's place owes nothing", () => {
   const { threads, thread } = start(2);
-  thread(0).turn();
-  thread(1).turn();
-  expect(threads.areAnswering).toBe(true);
-  threads.ask();
-  expect(threads.areAnswering).toBe(false);
-  thread(0).turn();
-  expect(threads.areAnswering).toBe(false);
+  thread(0).iterate();
+  thread(1).iterate();
+  expect(threads.areResponsive).toBe(true);
+  threads.ping();
+  expect(threads.areResponsive).toBe(false);
+  thread(0).iterate();
+  expect(threads.areResponsive).toBe(false);
   thread(1).events.onExit("a test");
-  expect(threads.areAnswering).toBe(true);
+  expect(threads.areResponsive).toBe(true);
 });

@@ -1,31 +1,31 @@
 // The main thread's side of the data threads: starts them, hands them keys and snapshots, gathers their series and log lines,
 // and replaces one that died. What is said between the two is typed here; agent/thread/worker.ts is the other side.
 import { SLACK_MS, type Timer } from "../../base/clock.ts";
-import { giveBack } from "../../base/slots.ts";
+import { releaseThreadSlots } from "../../base/slots.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 import { RetiredTables } from "../../observe/metrics/retired-tables.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import { threadActivity, threadTimeMs } from "../../os/sys/thread-time.ts";
 import { threadOf } from "../../os/tcp/listener-names.ts";
-import type { RedirectedCall, ToldCalls } from "../../os/tcp/original-destinations.ts";
-import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
+import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
+import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import type { ToldName } from "../../policy/resolved-hosts.ts";
+import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { ThreadGrowth } from "./autoscaler.ts";
-import { DeathRate, tooManyDeaths } from "./crash-loop.ts";
+import { ThreadAutoscaler } from "./autoscaler.ts";
+import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";
 import {
+  type Autoscaling,
   beatOf,
   type DataThreadsDeps,
-  type Growth,
   newThread,
   type Thread,
 } from "./data-thread.ts";
 import { DecisionSearch } from "./decision-search.ts";
-import { LOOK_EVERY_MS, STILL_MAX } from "./stall-detector.ts";
+import { POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
 import type {
   FromThread,
   ThreadConfig,
@@ -40,9 +40,9 @@ const FIRST = 0;
 /** A thread that is told to end and does not in this time cannot be replaced: the process ends. */
 const END_WITHIN_MS = 2_000;
 /** Timers run before messages are read, so the news of a thread's exit may still be waiting. */
-const LAST_LOOK_MS = 50;
-const LETS_GO_WITHIN_MS = 500;
-const TELLS_WITHIN_MS = 1_000;
+const FINAL_CHECK_MS = 50;
+const STOP_WITHIN_MS = 500;
+const REPLY_TIMEOUT_MS = 1_000;
 
 /** Thread 0 does not exist, so a thread that has not started counts as blocked. */
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
@@ -56,14 +56,14 @@ export class DataThreads {
   #containers: ContainerNames | undefined;
   #heartbeats: HeartbeatPlan | undefined;
   readonly #retired = new RetiredTables();
-  readonly #deaths = new DeathRate();
+  readonly #deaths = new CrashLoopDetector();
   readonly #decisions: DecisionSearch;
   #whenDrained: (() => void) | undefined;
-  #look: Timer | undefined;
-  #growth: ThreadGrowth | undefined;
+  #pollTimer: Timer | undefined;
+  #autoscaler: ThreadAutoscaler | undefined;
   #isShrinking = false;
-  #most = 0;
-  #lives = 0;
+  #threadsMax = 0;
+  #nextSerial = 0;
   restarts = 0;
   bugs = 0;
 
@@ -73,26 +73,29 @@ export class DataThreads {
   }
 
   /** `growth`: more may come; undefined: these serve for as long as the agent lives. */
-  start(configs: readonly ThreadConfig[], growth?: Growth): void {
-    this.#most = growth?.most ?? configs.length;
-    if (growth !== undefined)
-      this.#growth = new ThreadGrowth(growth, {
+  start(configs: readonly ThreadConfig[], autoscaling?: Autoscaling): void {
+    this.#threadsMax = autoscaling?.threadsMax ?? configs.length;
+    if (autoscaling !== undefined)
+      this.#autoscaler = new ThreadAutoscaler(autoscaling, {
         ...this.#deps,
         threads: () => this.#threads,
         timeMs: threadTimeMs,
-        start: (index) => this.#threads.push(this.#spawn(growth.configOf(index))),
-        isCurrent: ({ life }) => this.#isCurrent(life),
+        start: (index) => this.#threads.push(this.#spawn(autoscaling.configOf(index))),
+        isCurrent: ({ serial }) => this.#isCurrent(serial),
       });
     for (const config of configs) {
       const thread = this.#spawn(config);
       this.#threads.push(thread);
-      this.#growth?.holds(thread, new Set(config.kept.map(({ name }) => threadOf(name))));
+      this.#autoscaler?.assignInherited(
+        thread,
+        new Set(config.kept.map(({ name }) => threadOf(name))),
+      );
     }
-    this.#lookSoon();
+    this.#schedulePoll();
   }
 
   #isCurrent(of: number): boolean {
-    const { epoch, version } = this.#threads.find(({ life }) => life === of)?.serving ?? {};
+    const { epoch, version } = this.#threads.find(({ serial }) => serial === of)?.serving ?? {};
     return (
       version !== undefined &&
       epoch === this.#snapshot?.epoch &&
@@ -100,35 +103,39 @@ export class DataThreads {
     );
   }
 
-  #lookSoon(): void {
+  #schedulePoll(): void {
     const { clock, timers } = this.#deps;
-    const everyMs = this.#growth?.isBusy === true ? LOOK_EVERY_MS : 2 * LOOK_EVERY_MS;
+    const everyMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
     const fromMs = clock.nowMs();
-    const look = (): void => {
+    const poll = (): void => {
       // A process that was frozen looks late: that is no threads' fault.
-      const looks = Math.min(clock.nowMs() - fromMs, everyMs) / LOOK_EVERY_MS;
+      const intervals = Math.min(clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
       for (const thread of this.#threads)
-        if (thread.pulse.hasStalled(looks, () => activityOf(thread))) this.#endStalled(thread);
-      this.#growth?.look();
-      this.#lookSoon();
+        if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
+          this.#endStalled(thread);
+      this.#autoscaler?.poll();
+      this.#schedulePoll();
     };
-    this.#look = timers.after(everyMs - SLACK_MS, look, SLACK_MS);
+    this.#pollTimer = timers.after(everyMs - SLACK_MS, poll, SLACK_MS);
   }
 
   #endStalled(thread: Thread): void {
     if (thread.isEnding) return;
     thread.isEnding = true;
-    thread.handle.end(`it stalled: no turn of its loop in ${(STILL_MAX * LOOK_EVERY_MS) / 1000} s`);
-    thread.pulse.countCpuFrom(activityOf(thread));
+    thread.handle.end(
+      `it stalled: no turn of its loop in ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
+    );
+    thread.stallDetector.countCpuFrom(activityOf(thread));
     this.#awaitEnd(thread, END_WITHIN_MS + (thread.handle.exitDelayMs ?? 0));
   }
 
   #awaitEnd(thread: Thread, afterMs: number): void {
     this.#deps.timers.after(afterMs, () => {
       if (!this.#threads.includes(thread)) return;
-      if (thread.pulse.isStarved(activityOf(thread))) return this.#awaitEnd(thread, END_WITHIN_MS);
-      if (afterMs > LAST_LOOK_MS) return this.#awaitEnd(thread, LAST_LOOK_MS);
-      this.#deps.onUnable(
+      if (thread.stallDetector.isStarved(activityOf(thread)))
+        return this.#awaitEnd(thread, END_WITHIN_MS);
+      if (afterMs > FINAL_CHECK_MS) return this.#awaitEnd(thread, FINAL_CHECK_MS);
+      this.#deps.onFatal(
         new Error(
           "a data thread stalled and cannot be ended, so the agent ends: that is a bug, report it with this log",
         ),
@@ -145,10 +152,10 @@ export class DataThreads {
 
   #spawn(config: ThreadConfig): Thread {
     const handle = this.#deps.spawn({
-      onMessage: (message) => this.#heard(thread, message),
+      onMessage: (message) => this.#onMessage(thread, message),
       onExit: (reason) => this.#replace(thread, reason),
     });
-    const thread = newThread(this.#lives++, config, handle);
+    const thread = newThread(this.#nextSerial++, config, handle);
     const accessLog = this.#accessLog ?? config.accessLog;
     handle.send({ type: "start", config: { ...config, accessLog } });
     if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
@@ -156,9 +163,9 @@ export class DataThreads {
     if (this.#snapshot !== undefined) thread.feed.offer(this.#snapshot);
     if (this.#containers !== undefined)
       handle.send({ type: "containers", names: this.#containers });
-    const { told, wanted } = this.#deps.names;
-    if (told.length > 0) handle.send({ type: "names", names: told });
-    const { told: keys } = this.#deps.issuerKeys;
+    const { results, wanted } = this.#deps.names;
+    if (results.length > 0) handle.send({ type: "names", names: results });
+    const { keySets: keys } = this.#deps.issuerKeys;
     if (keys.length > 0) handle.send({ type: "issuer_keys", keys });
     if (config.index === FIRST && this.#heartbeats !== undefined)
       handle.send({ type: "heartbeats", plan: this.#heartbeats });
@@ -174,7 +181,7 @@ export class DataThreads {
     const isDraining = this.#whenDrained !== undefined;
     if (thread.isDrained && (!isDraining || this.#isShrinking)) {
       this.#forget(at);
-      this.#deps.onFewer();
+      this.#deps.onScaledDown();
       return;
     }
     const isLast = this.#deaths.isTooOften(this.#deps.clock.nowMs());
@@ -185,7 +192,7 @@ export class DataThreads {
     });
     if (!isReplaced) {
       this.#forget(at);
-      if (isLast) this.#deps.onUnable(new Error(tooManyDeaths(reason)));
+      if (isLast) this.#deps.onFatal(new Error(tooManyDeaths(reason)));
       return;
     }
     this.restarts++;
@@ -195,28 +202,28 @@ export class DataThreads {
 
   /** What a thread that runs no more had, and held. */
   #closeAll(thread: Thread): void {
-    const { descriptors, belongings, config, series } = thread;
+    const { descriptors, resources, config, series } = thread;
     if (series !== undefined) this.#retired.add(series);
     const sets = [
       ...(config.opensListeners ? [config.index] : []),
-      ...(this.#growth?.setsOf(thread) ?? []),
+      ...(this.#autoscaler?.setsOf(thread) ?? []),
     ];
-    if (descriptors !== undefined) this.#deps.closeLeftBehind({ descriptors, belongings }, sets);
+    if (descriptors !== undefined) this.#deps.closeLeftBehind({ descriptors, resources }, sets);
     new Int32Array(config.beat).fill(0);
-    giveBack(config.slots, config.held);
-    this.#growth?.ended(thread);
+    releaseThreadSlots(config.slots, config.slotUsage);
+    this.#autoscaler?.ended(thread);
   }
 
   #forget(at: number): void {
     this.#threads.splice(at, 1);
-    this.#tellDrained();
+    this.#notifyDrained();
   }
 
-  #heard(thread: Thread, message: FromThread): void {
+  #onMessage(thread: Thread, message: FromThread): void {
     switch (message.type) {
       case "started":
         thread.descriptors = message.descriptors;
-        thread.belongings = message.belongings;
+        thread.resources = message.resources;
         thread.tid = message.tid;
         thread.series = {
           memory: message.series,
@@ -232,7 +239,7 @@ export class DataThreads {
         this.#deps.onSeries?.(message.series);
         return;
       case "taken":
-        thread.feed.taken();
+        thread.feed.onChunkAck();
         return;
       case "shed":
         for (const other of this.#threads)
@@ -249,7 +256,7 @@ export class DataThreads {
         this.#deps.onHostChanged();
         return;
       case "heartbeat_news":
-        this.#deps.onHeartbeatNews(message.news);
+        this.#deps.onHeartbeatEvent(message.news);
         return;
       case "name_used":
         this.#deps.names.used(message.name);
@@ -261,36 +268,36 @@ export class DataThreads {
         this.#deps.issuerKeys.wanted(message.url);
         return;
       case "name_news":
-        this.#deps.names.hear(message.news);
+        this.#deps.names.onLookupEvent(message.news);
         return;
       case "unable":
-        this.#deps.onUnable(new Error(message.reason));
+        this.#deps.onFatal(new Error(message.reason));
         return;
       case "sockets":
-        thread.tellSockets?.(message.sockets);
+        thread.resolveSockets?.(message.sockets);
         return;
       case "redirected_calls":
-        thread.tellCalls?.(message.calls);
+        thread.resolveCalls?.(message.calls);
         return;
       case "ended":
-        thread.tellEnded?.();
+        thread.resolveEnded?.();
         return;
       case "drained":
         thread.isDrained = true;
-        thread.belongings = message.belongings;
+        thread.resources = message.resources;
         if (this.#whenDrained === undefined) thread.handle.end("it has nothing left to do");
         else if (this.#isShrinking) this.shrink();
-        this.#tellDrained();
+        this.#notifyDrained();
         return;
       case "serving":
         thread.serving = message;
-        this.#growth?.serves(thread);
-        this.#tellServing(message.epoch, message.version);
+        this.#autoscaler?.serves(thread);
+        this.#notifyServing(message.epoch, message.version);
         return;
       case "gave_listeners":
       case "gave_connections":
       case "stays":
-        this.#growth?.heard(thread, message);
+        this.#autoscaler?.onMessage(thread, message);
         return;
       case "parked":
       case "claim":
@@ -301,7 +308,7 @@ export class DataThreads {
         this.#deps.writeAccess(message.lines, message.dropped, message.to);
         return;
       case "watch":
-        this.#deps.onWatched?.(message.turn, message.calls);
+        this.#deps.onWatched?.(message.requestId, message.calls);
         return;
       case "log":
         this.#deps.log[message.level](message.message, {
@@ -310,7 +317,7 @@ export class DataThreads {
         });
         return;
       case "decision":
-        this.#decisions.heard(message.turn, message.found);
+        this.#decisions.onReply(message.requestId, message.found);
         return;
       case "bug":
         this.bugs++;
@@ -324,7 +331,7 @@ export class DataThreads {
     return this.#threads.filter(({ stage }) => stage !== "loads");
   }
 
-  #tellServing(epoch: number, version: number): void {
+  #notifyServing(epoch: number, version: number): void {
     const all = this.#accepting.every(
       (t) => t.serving.epoch === epoch && t.serving.version === version,
     );
@@ -360,13 +367,13 @@ export class DataThreads {
     const thread = this.#threads.find(({ config }) => config.index === FIRST);
     thread?.handle.send({ type: "heartbeats", plan });
   }
-  tellNames(names: readonly ToldName[]): void {
+  publishNames(names: readonly ResolvedHost[]): void {
     for (const thread of this.#threads) thread.handle.send({ type: "names", names });
   }
-  tellIssuerKeys(keys: readonly ToldKeys[]): void {
+  publishIssuerKeys(keys: readonly JwksUpdate[]): void {
     for (const thread of this.#threads) thread.handle.send({ type: "issuer_keys", keys });
   }
-  tellContainers(names: ContainerNames): void {
+  publishContainers(names: ContainerNames): void {
     this.#containers = names;
     for (const thread of this.#threads) thread.handle.send({ type: "containers", names });
   }
@@ -378,39 +385,39 @@ export class DataThreads {
     for (const thread of this.#threads) thread.handle.send({ type: "access_log", mode });
   }
   /** Call when the level of the log has changed. */
-  followLogLevel(): void {
+  syncLogLevel(): void {
     const isOn = this.#deps.log.isDebug === true;
     for (const thread of this.#threads) thread.handle.send({ type: "debug", isOn });
   }
   /** From now on each owes a turn of its loop. */
-  ask(): void {
-    for (const thread of this.#threads) thread.askedAt = beatOf(thread.config);
+  ping(): void {
+    for (const thread of this.#threads) thread.beatAtPing = beatOf(thread.config);
   }
   /** Each has turned since it was asked; one that is new has not been asked, and one that loads its code is not yet to turn. */
-  get areAnswering(): boolean {
-    return this.#threads.every(({ askedAt, config }) => {
+  get areResponsive(): boolean {
+    return this.#threads.every(({ beatAtPing, config }) => {
       const beat = beatOf(config);
-      return askedAt === undefined || beat === 0 || beat !== askedAt;
+      return beatAtPing === undefined || beat === 0 || beat !== beatAtPing;
     });
   }
   /** No more connections are accepted, idle ones end, others with what is under way. Resolves when none is open, at the latest
    *  drainTimeoutMs (and a moment for the cut itself) later, unless a thread stalls. */
   drain(how: { readonly sparesMovable?: true } = {}): Promise<void> {
     // A later thread would never drain, and a restart would wait for it instead of storing relays.
-    void this.#growth?.hold();
+    void this.#autoscaler?.pause();
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
       for (const thread of this.#threads) thread.handle.send({ type: "drain", ...how });
-      this.#tellDrained();
+      this.#notifyDrained();
     });
   }
   /** All listening sockets, for a successor. A thread that dies meanwhile passes none on: whoever waits has a deadline. */
-  async sockets(): Promise<readonly KeptDescriptor[]> {
-    await this.#growth?.hold();
+  async sockets(): Promise<readonly NamedDescriptor[]> {
+    await this.#autoscaler?.pause();
     const all = this.#threads.map(
       (thread) =>
-        new Promise<readonly KeptDescriptor[]>((resolve) => {
-          thread.tellSockets = resolve;
+        new Promise<readonly NamedDescriptor[]>((resolve) => {
+          thread.resolveSockets = resolve;
           thread.handle.send({ type: "name_sockets" });
         }),
     );
@@ -418,35 +425,38 @@ export class DataThreads {
   }
   /** There is no successor after all. */
   resume(): void {
-    if (this.#whenDrained === undefined) this.#growth?.goOn();
+    if (this.#whenDrained === undefined) this.#autoscaler?.resume();
   }
   /** Where local programs' connections were going before the redirect. One question at a time. */
-  async redirectedCalls(): Promise<ToldCalls> {
+  async redirectedCalls(): Promise<ReportedCalls> {
     const all = this.#threads.map(
       (thread) =>
         new Promise<readonly RedirectedCall[] | undefined>((resolve) => {
-          const late = this.#deps.timers.after(TELLS_WITHIN_MS, () => resolve(undefined));
-          thread.tellCalls = (calls) => {
-            late.cancel();
+          const timeout = this.#deps.timers.after(REPLY_TIMEOUT_MS, () => resolve(undefined));
+          thread.resolveCalls = (calls) => {
+            timeout.cancel();
             resolve(calls);
           };
           thread.handle.send({ type: "list_redirected" });
         }),
     );
-    const told = await Promise.all(all);
-    return { calls: told.flatMap((calls) => calls ?? []), isWhole: !told.includes(undefined) };
+    const replies = await Promise.all(all);
+    return {
+      calls: replies.flatMap((calls) => calls ?? []),
+      isWhole: !replies.includes(undefined),
+    };
   }
   /** What some thread refused; undefined: none knows it (any more). */
   decision(id: string): Promise<Decision | undefined> {
     const handles = this.#threads.map(({ handle }) => handle);
-    return this.#decisions.ask(handles, id);
+    return this.#decisions.find(handles, id);
   }
   /** As drain(), but a successor has the sockets, and no connection is ended before it is used once more. */
   handOver(limitMs: number): Promise<void> {
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
       for (const thread of this.#threads) thread.handle.send({ type: "hand_over", limitMs });
-      this.#tellDrained();
+      this.#notifyDrained();
     });
   }
   /** After handOver(): threads end with their last connection. The first one stays, because it looks up names for the others. */
@@ -462,24 +472,24 @@ export class DataThreads {
   cut(): void {
     for (const { handle } of this.#threads) handle.send({ type: "cut" });
   }
-  #tellDrained(): void {
+  #notifyDrained(): void {
     if (this.#threads.every((thread) => thread.isDrained)) this.#whenDrained?.();
   }
   /** Each is let finish what it has begun to answer; at the latest LETS_GO_WITHIN_MS later it is ended all the same. */
   async stop(): Promise<void> {
-    this.#look?.cancel();
+    this.#pollTimer?.cancel();
     const threads = this.#threads.splice(0);
     const ended = threads.map(
       (thread) =>
         new Promise<void>((resolve) => {
-          thread.tellEnded = resolve;
+          thread.resolveEnded = resolve;
           thread.handle.send({ type: "end" });
         }),
     );
-    const late = new Promise<void>((resolve) => {
-      this.#deps.timers.after(LETS_GO_WITHIN_MS, resolve);
+    const timeout = new Promise<void>((resolve) => {
+      this.#deps.timers.after(STOP_WITHIN_MS, resolve);
     });
-    await Promise.race([Promise.all(ended), late]);
+    await Promise.race([Promise.all(ended), timeout]);
     for (const { handle } of threads) handle.stop();
   }
 
@@ -520,7 +530,7 @@ export class DataThreads {
     return this.#accepting.length;
   }
   /** As many as there may be under load. */
-  get most(): number {
-    return this.#most;
+  get threadsMax(): number {
+    return this.#threadsMax;
   }
 }

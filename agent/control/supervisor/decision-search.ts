@@ -3,48 +3,52 @@ import type { Timers } from "../../base/clock.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
 
 /** A thread that does not answer in this time is busy dying. */
-const ANSWER_WITHIN_MS = 1_000;
+const REPLY_TIMEOUT_MS = 1_000;
 /** Questions at once; the next find nothing. */
-const QUESTIONS_MAX = 64;
+const LOOKUPS_MAX = 64;
 
-interface Asking {
+interface PendingLookup {
   waitsFor: number;
-  answer(found: Decision | undefined): void;
+  finish(found: Decision | undefined): void;
 }
 
-interface Asked {
-  send(question: { readonly type: "decision"; readonly turn: number; readonly id: string }): void;
+interface LookupTarget {
+  send(message: {
+    readonly type: "decision";
+    readonly requestId: number;
+    readonly id: string;
+  }): void;
 }
 
 export class DecisionSearch {
   readonly #timers: Timers;
-  readonly #asking = new Map<number, Asking>();
-  #turn = 0;
+  readonly #pending = new Map<number, PendingLookup>();
+  #requestId = 0;
 
   constructor(timers: Timers) {
     this.#timers = timers;
   }
 
-  ask(threads: readonly Asked[], id: string): Promise<Decision | undefined> {
-    if (threads.length === 0 || this.#asking.size >= QUESTIONS_MAX)
+  find(threads: readonly LookupTarget[], id: string): Promise<Decision | undefined> {
+    if (threads.length === 0 || this.#pending.size >= LOOKUPS_MAX)
       return Promise.resolve(undefined);
-    const turn = ++this.#turn;
+    const requestId = ++this.#requestId;
     return new Promise((resolve) => {
-      const timer = this.#timers.after(ANSWER_WITHIN_MS, () => answer(undefined));
-      const answer = (found: Decision | undefined): void => {
+      const timer = this.#timers.after(REPLY_TIMEOUT_MS, () => finish(undefined));
+      const finish = (found: Decision | undefined): void => {
         timer.cancel();
-        this.#asking.delete(turn);
+        this.#pending.delete(requestId);
         resolve(found);
       };
-      this.#asking.set(turn, { waitsFor: threads.length, answer });
-      for (const thread of threads) thread.send({ type: "decision", turn, id });
+      this.#pending.set(requestId, { waitsFor: threads.length, finish });
+      for (const thread of threads) thread.send({ type: "decision", requestId, id });
     });
   }
 
-  heard(turn: number, found: Decision | undefined): void {
-    const asking = this.#asking.get(turn);
-    if (asking === undefined) return;
-    asking.waitsFor--;
-    if (found !== undefined || asking.waitsFor === 0) asking.answer(found);
+  onReply(requestId: number, found: Decision | undefined): void {
+    const pending = this.#pending.get(requestId);
+    if (pending === undefined) return;
+    pending.waitsFor--;
+    if (found !== undefined || pending.waitsFor === 0) pending.finish(found);
   }
 }

@@ -21,7 +21,7 @@ export class SnapshotFeed {
   }
 
   /** The thread took a piece in. */
-  taken(): void {
+  onChunkAck(): void {
     this.#isUnderWay = false;
     this.#sendNext();
   }

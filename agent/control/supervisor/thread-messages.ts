@@ -1,6 +1,6 @@
 // What the main thread and a data thread say to each other, and what a data thread is started with.
 
-import type { Recall } from "../../api/session/recordings.ts";
+import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Watch } from "../../api/session/watches.ts";
 import type { LogFields } from "../../base/log.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
@@ -10,20 +10,20 @@ import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
 import type { ThreadCalls } from "../../observe/logs/taps.ts";
 import type { DroppedSeries, SeriesAnnouncement } from "../../observe/metrics/series.ts";
-import type { CallEnds, CallKnown } from "../../os/container-conntrack.ts";
+import type { CallEnds, FlowOwnership } from "../../os/container-conntrack.ts";
 import type { LoopDescriptors } from "../../os/loop/leaked-fds.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
-import type { Belongings } from "../../os/sys/ffi.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
+import type { ThreadResources } from "../../os/sys/ffi.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
 import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
-import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
+import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { SnapshotPiece } from "../../policy/lookup/snapshot-chunks.ts";
-import type { NameNews, ToldName } from "../../policy/resolved-hosts.ts";
+import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Collector, LogDestination } from "../../policy/telemetry.ts";
 import type { HttpOptions } from "../state/options.ts";
-import type { MovingFromThread, MovingToThread } from "./moving-messages.ts";
-import type { SharingFromThread, SharingToThread } from "./sharing-messages.ts";
+import type { HandoverFromThread, HandoverToThread } from "./handover-messages.ts";
+import type { RebalanceFromThread, RebalanceToThread } from "./rebalance-messages.ts";
 
 /** PEM; see agent/os/tls/mesh-tls.ts. */
 export interface ThreadKeys {
@@ -40,11 +40,11 @@ export interface ThreadConfig {
   readonly seed: number;
   readonly slots: SharedArrayBuffer;
   /** What this thread holds of the slots (base/slots.ts). */
-  readonly held: SharedArrayBuffer;
+  readonly slotUsage: SharedArrayBuffer;
   /** One cell, which each turn of the thread's loop counts up: what stands still has stalled. */
   readonly beat: SharedArrayBuffer;
   /** Tests may make it throw or stall. */
-  readonly takesFaults: boolean;
+  readonly allowsTestFaults: boolean;
   /** Rate limits' buckets of callers (resilience/keyed-buckets.ts), and the secret that says where each lies. */
   readonly buckets: {
     readonly memory: SharedArrayBuffer;
@@ -75,24 +75,24 @@ export interface ThreadConfig {
   /** This host has a redirect, or will have it in a moment. */
   readonly isRedirected: boolean;
   /** It answers for servers while their callers wait in connect(). */
-  readonly holdsCalls: boolean;
+  readonly checksConnects: boolean;
   /** Where names are redirected to this thread; undefined: it answers none. */
   readonly dns: { readonly port: number } | undefined;
   /** The agent asks these for endpoints' names; for the one thread that looks them up. */
   readonly resolvers: readonly string[];
   /** See proxy/names.ts. */
-  readonly standIns: readonly string[];
+  readonly fallbackResolvers: readonly string[];
   readonly searchDomains: readonly string[];
   /** Where listeners are given to, that they outlive the process (agent/os/tcp/listener-store.ts); undefined: nobody keeps them. */
   readonly notifySocket: string | undefined;
   /** Directories in which certificates of gateways lie by their names. */
-  readonly credentialPlaces: readonly string[];
+  readonly credentialDirs: readonly string[];
   /** The directory of agent/os/tls/challenge-files.ts. */
-  readonly challengePlace: string;
+  readonly challengeDir: string;
   /** False: it is given them once it serves. */
   readonly opensListeners: boolean;
   /** Datagrams of programs, and of gateways' clients, come to it. */
-  readonly hearsDatagrams: boolean;
+  readonly receivesDatagrams: boolean;
   /** Listeners that were kept for this thread, and for others whose part it has. */
   readonly kept: readonly { readonly fd: number; readonly name: string }[];
 }
@@ -100,42 +100,42 @@ export interface ThreadConfig {
 /** These change with the host's addresses and its resolv.conf. */
 export type ThreadNamesConfig = Pick<
   ThreadConfig,
-  "hasIpv6" | "resolvers" | "standIns" | "searchDomains"
+  "hasIpv6" | "resolvers" | "fallbackResolvers" | "searchDomains"
 >;
 
 /** What a test may do to a thread. */
 export type ThreadFault = "throw" | "stall" | "toil";
 
 /** Conntrack does not know a container's connection any more. The thread that has it tells conntrack where it was going. */
-interface Forgotten {
+interface ConntrackEntryLost {
   readonly type: "forgotten";
   /** Its end, as the agent sees it. */
   readonly container: OriginalDestination;
 }
 
 /** A container sent a packet of a connection that conntrack does not know. */
-interface WhoseCall {
+interface FlowOwnerQuery {
   readonly type: "whose_call";
-  readonly turn: number;
+  readonly requestId: number;
   readonly call: CallEnds;
 }
 
-interface CallAnswer {
+interface FlowOwnerReply {
   readonly type: "call_known";
-  readonly turn: number;
-  readonly known: CallKnown;
+  readonly requestId: number;
+  readonly known: FlowOwnership;
 }
 
 /** See membership/heartbeats.ts. */
-export type HeartbeatNews =
+export type HeartbeatEvent =
   | { readonly is: "opened"; readonly ports: HeartbeatPorts }
   | { readonly is: "heard"; readonly name: string }
   | { readonly is: "missed"; readonly name: string }
   | { readonly is: "clock_set" };
 
 export type ToThread =
-  | SharingToThread
-  | MovingToThread
+  | RebalanceToThread
+  | HandoverToThread
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
   /** Each is answered by `taken`. */
@@ -144,10 +144,10 @@ export type ToThread =
   /** Whether the agent logs at level debug. */
   | { readonly type: "debug"; readonly isOn: boolean }
   /** Answered by `watch`. */
-  | { readonly type: "watch"; readonly turn: number; readonly watch: Watch }
+  | { readonly type: "watch"; readonly requestId: number; readonly watch: Watch }
   | { readonly type: "free_series"; readonly dropped: DroppedSeries }
   /** Answered by `watch`. */
-  | { readonly type: "recall"; readonly turn: number; readonly recall: Recall }
+  | { readonly type: "recall"; readonly requestId: number; readonly recall: RecordingQuery }
   /** To the first thread alone: an encoded OTLP Metric with that many data points. */
   | {
       readonly type: "metric";
@@ -165,15 +165,15 @@ export type ToThread =
       readonly names: readonly string[];
       readonly dropped: readonly string[];
     }
-  | { readonly type: "names"; readonly names: readonly ToldName[] }
+  | { readonly type: "names"; readonly names: readonly ResolvedHost[] }
   /** Answers `keys_wanted`, and comes whenever an issuer's keys change. */
-  | { readonly type: "issuer_keys"; readonly keys: readonly ToldKeys[] }
+  | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
   | { readonly type: "containers"; readonly names: ContainerNames }
-  | Forgotten
+  | ConntrackEntryLost
   /** Answered by `call_known`. */
-  | WhoseCall
+  | FlowOwnerQuery
   /** To the first thread, which asked: one answer of as many as there are threads. */
-  | (CallAnswer & { readonly threads: number })
+  | (FlowOwnerReply & { readonly threads: number })
   /** To the first thread alone. */
   | { readonly type: "host_names"; readonly names: ThreadNamesConfig }
   /** To the first thread alone. Undefined: no heartbeats any more. */
@@ -189,18 +189,18 @@ export type ToThread =
   /** The process is about to end: what is asked from now on waits for the next one. Answered by `ended`. */
   | { readonly type: "end" }
   /** Answered by `decision`. */
-  | { readonly type: "decision"; readonly turn: number; readonly id: string }
+  | { readonly type: "decision"; readonly requestId: number; readonly id: string }
   /** Answered by `redirected_calls`. */
   | { readonly type: "list_redirected" }
   /** For tests. */
   | { readonly type: "fault"; readonly fault: ThreadFault };
 
 export type FromThread =
-  | SharingFromThread
-  | MovingFromThread
+  | RebalanceFromThread
+  | HandoverFromThread
   | {
       readonly type: "started";
-      readonly belongings: Belongings;
+      readonly resources: ThreadResources;
       /** As the kernel numbers it. */
       readonly tid: number;
       readonly series: SharedArrayBuffer;
@@ -213,23 +213,23 @@ export type FromThread =
   /** Another program may have changed the host. */
   | { readonly type: "host_changed" }
   /** These go to all threads. */
-  | Forgotten
-  | WhoseCall
-  | CallAnswer
-  | { readonly type: "heartbeat_news"; readonly news: HeartbeatNews }
+  | ConntrackEntryLost
+  | FlowOwnerQuery
+  | FlowOwnerReply
+  | { readonly type: "heartbeat_news"; readonly news: HeartbeatEvent }
   /** Somebody dials an endpoint of that name. */
   | { readonly type: "name_used"; readonly name: string }
   /** Of another network: no gateway gets through to it. */
   | { readonly type: "host_lost"; readonly host: string }
   /** Some token needs newer keys than the thread knows of that URL. */
   | { readonly type: "keys_wanted"; readonly url: string }
-  | { readonly type: "name_news"; readonly news: NameNews }
+  | { readonly type: "name_news"; readonly news: ResolutionEvent }
   /** It cannot do its work, and another in its place could not either: a port is taken. One sentence for the operator. */
   | { readonly type: "unable"; readonly reason: string }
-  | { readonly type: "sockets"; readonly sockets: readonly KeptDescriptor[] }
+  | { readonly type: "sockets"; readonly sockets: readonly NamedDescriptor[] }
   | { readonly type: "redirected_calls"; readonly calls: readonly RedirectedCall[] }
   /** After `drain` or `hand_over`: no connection is open any more, and its last log lines are told. */
-  | { readonly type: "drained"; readonly belongings: Belongings }
+  | { readonly type: "drained"; readonly resources: ThreadResources }
   | { readonly type: "ended" }
   /** The snapshot is in use and all its listeners are open. */
   | { readonly type: "serving"; readonly epoch: number; readonly version: number }
@@ -240,7 +240,7 @@ export type FromThread =
       readonly dropped: number;
       readonly to?: LogDestination;
     }
-  | { readonly type: "watch"; readonly turn: number; readonly calls: ThreadCalls }
+  | { readonly type: "watch"; readonly requestId: number; readonly calls: ThreadCalls }
   | {
       readonly type: "log";
       readonly level: "error" | "warn" | "info" | "debug";
@@ -248,7 +248,7 @@ export type FromThread =
       readonly fields?: LogFields | undefined;
     }
   /** Undefined: this thread does not know it. */
-  | { readonly type: "decision"; readonly turn: number; readonly found: Decision | undefined }
+  | { readonly type: "decision"; readonly requestId: number; readonly found: Decision | undefined }
   | { readonly type: "bug"; readonly message: string };
 
 /** The part of a Worker that is used here. */

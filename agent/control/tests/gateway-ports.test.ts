@@ -6,14 +6,14 @@ import {
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,
 } from "../../api/schema/constants.ts";
-import { edgePort } from "../../api/schema/gateway-port.ts";
+import { gatewayPort } from "../../api/schema/gateway-port.ts";
 import { CONTAINER_PORT, DNS_PORT, HOST_LISTENER_PORT, INBOUND_PORT } from "../state/options.ts";
 
 test("no gateway shares a port with the agent that serves it", () => {
   const own = [HOST_LISTENER_PORT, INBOUND_PORT, CONTAINER_PORT, DNS_PORT, MESH_PORT];
   const outbound = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST];
   for (const port of [...own, ...outbound, METRICS_PORT, GOSSIP_PORT])
-    expect([port, edgePort.safeParse(port).success]).toEqual([port, false]);
+    expect([port, gatewayPort.safeParse(port).success]).toEqual([port, false]);
   // Istio's own gateways have these.
   for (const port of [
     80,
@@ -24,5 +24,5 @@ test("no gateway shares a port with the agent that serves it", () => {
     OUTBOUND_PORT_FIRST - 1,
     OUTBOUND_PORT_LAST + 1,
   ])
-    expect([port, edgePort.safeParse(port).success]).toEqual([port, true]);
+    expect([port, gatewayPort.safeParse(port).success]).toEqual([port, true]);
 });

@@ -11,10 +11,10 @@ import { findBuilds } from "../../os/process/builds.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import {
   BuildSwitch,
+  healthProblemOf,
   PROVEN_AFTER_MS,
   REVERT_AGAIN_MS,
   REVERT_GRACE_MS,
-  troubleOf,
 } from "./build-switch.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-builds-"));
@@ -28,7 +28,7 @@ class Host {
   isStartable = true;
   isAlive = true;
   isStuck = false;
-  trouble: string | undefined;
+  problem: string | undefined;
 
   constructor() {
     this.install("1.0");
@@ -49,14 +49,19 @@ class Host {
   /** A process that does not serve yet. */
   load(executable: string, trialMs?: number): BuildSwitch {
     return new BuildSwitch(
-      { trialMs },
+      { canaryMs: trialMs },
       {
-        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, trouble: () => this.trouble },
+        ...{
+          clock: this.clock,
+          timers: this.clock,
+          log: SILENT_LOG,
+          healthProblem: () => this.problem,
+        },
         builds: this.buildsAt(executable),
         start: async (target) => {
           if (this.isStuck) await new Promise(() => {});
           return this.isStartable
-            ? ok(this.run(target?.executable ?? executable, target?.trialMs))
+            ? ok(this.run(target?.executable ?? executable, target?.canaryMs))
             : err("it ended with 1");
         },
         signal: (pid, signal) => (signal === 0 ? this.isAlive : this.killed.push(pid) > 0),
@@ -80,7 +85,7 @@ class Host {
   async wait(ms: number): Promise<void> {
     for (let left = ms; left > 0; left -= 250) {
       this.clock.pass(250);
-      for (let turn = 0; turn < 10; turn++) await undefined;
+      for (let i = 0; i < 10; i++) await undefined;
     }
   }
 
@@ -210,17 +215,19 @@ test("a link that leads out of the builds selects nothing, and other executables
 test("a failed redirect fails a trial, and the weaker guard of an old kernel does not", () => {
   const { status } = agentFacts();
   const redirect = { ...status.redirect, problem: "no table owners" };
-  expect(troubleOf({ ...status, redirect })).toBeUndefined();
-  expect(troubleOf({ ...status, redirect: { ...redirect, hasFailed: true } })).toContain("failed");
+  expect(healthProblemOf({ ...status, redirect })).toBeUndefined();
+  expect(healthProblemOf({ ...status, redirect: { ...redirect, hasFailed: true } })).toContain(
+    "failed",
+  );
 });
 
 test.each<[string, number, string | undefined, string]>([
   ["ran briefly", PROVEN_AFTER_MS - 1, undefined, "1.0"],
   ["was never healthy", 3 * PROVEN_AFTER_MS, "the redirect failed", "1.0"],
   ["proved itself", PROVEN_AFTER_MS, undefined, "2.0"],
-])("the way back from 3.0, after a 2.0 that %s", async (_, ms, trouble, previous) => {
+])("the way back from 3.0, after a 2.0 that %s", async (_, ms, problem, previous) => {
   const host = new Host();
-  host.trouble = trouble;
+  host.problem = problem;
   await host.agent.upgrade();
   host.clock.pass(ms);
   host.install("3.0");

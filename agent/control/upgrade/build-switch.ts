@@ -28,7 +28,7 @@ export interface BuildSwitchDeps {
   /** Returns false if the process has ended. */
   signal(pid: number, signal: "SIGKILL" | 0): boolean;
   /** Why this agent is unhealthy; undefined: it is healthy. */
-  trouble(): string | undefined;
+  healthProblem(): string | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -47,18 +47,18 @@ const NOT_PACKAGED = "its agent was not installed from a package";
 const BUSY = "an upgrade is already running on this host: try again";
 
 export class BuildSwitch {
-  readonly #trialMs: number | undefined;
+  readonly #canaryMs: number | undefined;
   readonly #deps: BuildSwitchDeps;
   readonly #abandoned = Promise.withResolvers<void>();
-  #trial: { readonly untilMs: number; readonly timer: Timer } | undefined;
+  #canary: { readonly untilMs: number; readonly timer: Timer } | undefined;
   #supervision = Promise.resolve();
   /** A successor has its session with the server before it serves, so it is busy until begin(). */
   #isBusy = true;
   #failure: string | undefined;
 
   /** `trialMs`: the predecessor started this process on trial for this long. */
-  constructor({ trialMs }: { readonly trialMs: number | undefined }, deps: BuildSwitchDeps) {
-    this.#trialMs = trialMs;
+  constructor({ canaryMs }: { readonly canaryMs: number | undefined }, deps: BuildSwitchDeps) {
+    this.#canaryMs = canaryMs;
     this.#deps = deps;
   }
 
@@ -67,8 +67,8 @@ export class BuildSwitch {
     const { builds, log } = this.#deps;
     this.#isBusy = false;
     if (builds === undefined) return;
-    if (this.#trialMs !== undefined) {
-      this.#revertAfter(this.#trialMs, builds);
+    if (this.#canaryMs !== undefined) {
+      this.#revertAfter(this.#canaryMs, builds);
       return;
     }
     const { running } = builds;
@@ -80,24 +80,24 @@ export class BuildSwitch {
   }
 
   #proveLater(builds: Builds): void {
-    const { timers, trouble } = this.#deps;
+    const { timers, healthProblem } = this.#deps;
     if (builds.read("unproven") !== builds.running) return;
     timers.after(PROVEN_AFTER_MS, () => {
       // A process that has handed over stays busy, and proves nothing while it drains.
-      if (this.#isBusy || trouble() !== undefined) this.#proveLater(builds);
+      if (this.#isBusy || healthProblem() !== undefined) this.#proveLater(builds);
       else writing(() => builds.write("unproven", undefined));
     });
   }
 
   #revertAfter(ms: number, builds: Builds): void {
     const { clock, timers, log } = this.#deps;
-    this.#endTrial();
+    this.#endCanary();
     const timer = timers.after(ms, () => {
       if (this.#isBusy) return this.#revertAfter(SUPERVISE_EVERY_MS, builds);
       log.warn("the trial ended without confirmation: reverting", { build: builds.running });
       void this.rollBack();
     });
-    this.#trial = { untilMs: clock.nowMs() + ms, timer };
+    this.#canary = { untilMs: clock.nowMs() + ms, timer };
   }
 
   /** Resolves when this process may end: it has drained, and a trial that it started is over. */
@@ -120,7 +120,7 @@ export class BuildSwitch {
     if (builds === undefined) return start();
     if (this.#isBusy) return err(BUSY);
     // The successor takes the pinned build as its previous one.
-    if (this.#trial === undefined) pin(builds);
+    if (this.#canary === undefined) pin(builds);
     return this.#start({ executable: builds.executableOf(builds.installed) });
   }
 
@@ -134,7 +134,7 @@ export class BuildSwitch {
       previous === undefined
         ? err("this host keeps no previous build: install the older package")
         : await this.#start({ executable: builds.executableOf(previous) });
-    if (!started.ok && this.#trial !== undefined) this.#keepServing(started.error, builds);
+    if (!started.ok && this.#canary !== undefined) this.#keepServing(started.error, builds);
     return started;
   }
 
@@ -151,22 +151,25 @@ export class BuildSwitch {
   order(order: UpgradeOrder): Result<UpgradeReport, string> {
     const { builds } = this.#deps;
     if (builds === undefined) return err(NOT_PACKAGED);
-    const done = order.action === "report" ? ok(undefined) : this.#obey(order, builds);
+    const done = order.action === "report" ? ok(undefined) : this.#execute(order, builds);
     if (!done.ok) return done;
-    const trouble = this.#deps.trouble()?.slice(0, UPGRADE_TEXT_CHARS_MAX);
-    return ok({ ...this.#statusOf(builds), trouble });
+    const healthProblem = this.#deps.healthProblem()?.slice(0, UPGRADE_TEXT_CHARS_MAX);
+    return ok({ ...this.#statusOf(builds), trouble: healthProblem });
   }
 
-  #obey(order: Exclude<UpgradeOrder, { action: "report" }>, builds: Builds): Result<void, string> {
+  #execute(
+    order: Exclude<UpgradeOrder, { action: "report" }>,
+    builds: Builds,
+  ): Result<void, string> {
     if (this.#isBusy) return err(BUSY);
     if (order.action === "try") return this.#try(order.build, order.trialSeconds * 1_000, builds);
-    if (order.action === "keep") return this.#keep(order.build, builds);
-    if (this.#trial !== undefined) this.#afterReply(() => this.rollBack());
+    if (order.action === "keep") return this.#confirm(order.build, builds);
+    if (this.#canary !== undefined) this.#afterReply(() => this.rollBack());
     return ok(undefined);
   }
 
-  #try(build: string, trialMs: number, builds: Builds): Result<void, string> {
-    if (this.#trial !== undefined) return err(`${builds.running} is already on trial`);
+  #try(build: string, canaryMs: number, builds: Builds): Result<void, string> {
+    if (this.#canary !== undefined) return err(`${builds.running} is already on trial`);
     if (build !== builds.installed) return err(`its package has ${builds.installed}, not ${build}`);
     if (build === builds.running) return err(`it already runs ${build}`);
     if (!builds.has(builds.running))
@@ -175,19 +178,19 @@ export class BuildSwitch {
     const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
     if (!marked.ok) return marked;
     this.#afterReply(async () => {
-      const started = await this.#start({ executable: builds.executableOf(build), trialMs });
-      if (started.ok) this.#supervision = this.#supervise(started.value, trialMs, builds);
+      const started = await this.#start({ executable: builds.executableOf(build), canaryMs });
+      if (started.ok) this.#supervision = this.#supervise(started.value, canaryMs, builds);
       else writing(() => builds.write("trial", undefined));
     });
     return ok(undefined);
   }
 
-  #keep(build: string, builds: Builds): Result<void, string> {
+  #confirm(build: string, builds: Builds): Result<void, string> {
     if (build !== builds.running) return err(`it runs ${builds.running}, not ${build}`);
     const pinned = pin(builds);
     if (!pinned.ok) return pinned;
     writing(() => builds.write("unproven", undefined));
-    this.#endTrial();
+    this.#endCanary();
     this.#deps.log.info("the build is pinned", { build });
     return ok(undefined);
   }
@@ -206,20 +209,20 @@ export class BuildSwitch {
     const started = await this.#deps.start(target);
     this.#isBusy = started.ok;
     this.#failure = started.ok ? undefined : started.error.slice(0, UPGRADE_TEXT_CHARS_MAX);
-    if (started.ok) this.#endTrial();
+    if (started.ok) this.#endCanary();
     return started;
   }
 
-  #endTrial(): void {
-    this.#trial?.timer.cancel();
-    this.#trial = undefined;
+  #endCanary(): void {
+    this.#canary?.timer.cancel();
+    this.#canary = undefined;
   }
 
-  async #supervise(pid: number, trialMs: number, builds: Builds): Promise<void> {
+  async #supervise(pid: number, canaryMs: number, builds: Builds): Promise<void> {
     const { clock, timers, signal, log } = this.#deps;
-    const { trialId } = builds;
-    const untilMs = clock.nowMs() + trialMs + REVERT_GRACE_MS;
-    while (trialId !== undefined && builds.trialId === trialId) {
+    const { canaryId: trialId } = builds;
+    const untilMs = clock.nowMs() + canaryMs + REVERT_GRACE_MS;
+    while (trialId !== undefined && builds.canaryId === trialId) {
       const isLate = clock.nowMs() >= untilMs;
       if (isLate) signal(pid, "SIGKILL");
       if (isLate || !signal(pid, 0)) {
@@ -234,11 +237,11 @@ export class BuildSwitch {
   }
 
   #previous(builds: Builds): string | undefined {
-    return builds.read(this.#trial === undefined ? "previous" : "pinned");
+    return builds.read(this.#canary === undefined ? "previous" : "pinned");
   }
 
   #statusOf(builds: Builds): HostBuilds {
-    const leftMs = this.#trial && Math.max(0, this.#trial.untilMs - this.#deps.clock.nowMs());
+    const leftMs = this.#canary && Math.max(0, this.#canary.untilMs - this.#deps.clock.nowMs());
     return {
       running: builds.running,
       installed: builds.installed,
@@ -251,7 +254,7 @@ export class BuildSwitch {
 }
 
 /** The faults that fail a trial, and that exclude a host from a canary upgrade. Undefined: none. */
-export function troubleOf(status: AgentStatus): string | undefined {
+export function healthProblemOf(status: AgentStatus): string | undefined {
   const { version, redirect, problems, threadsReplaced, builds } = status;
   if (version === undefined) return "the agent serves no configuration";
   if (problems.length > 0) return `the agent rejected the configuration: ${problems[0]}`;
@@ -273,7 +276,7 @@ const pin = (builds: Builds): Result<void, string> =>
       else if (before !== undefined && isBetter) builds.write("previous", before);
       builds.write("pinned", running);
     }
-    if (builds.trialId !== undefined) builds.write("trial", undefined);
+    if (builds.canaryId !== undefined) builds.write("trial", undefined);
   });
 
 function writing(write: () => void): Result<void, string> {

@@ -8,12 +8,12 @@ import { reasonsOf } from "../config/applier.ts";
 import type { Control } from "../control.ts";
 import type { AgentOptions } from "../state/options.ts";
 import type { DataThreads } from "../supervisor/data-threads.ts";
-import { SlotPlaces, type SlotPlacesDeps } from "./limit-usage.ts";
+import { LimitCounters, type LimitCountersDeps } from "./limit-usage.ts";
 import { pidOfSocket, socketDirectory, socketPath } from "./old-process-messages.ts";
 import { OldProcesses } from "./old-processes.ts";
 import { ReplacedProcess } from "./replaced-process.ts";
 
-export interface GenerationsDeps extends Pick<SlotPlacesDeps, "slots" | "callerSlots"> {
+export interface GenerationsDeps extends Pick<LimitCountersDeps, "slots" | "callerSlots"> {
   readonly threads: DataThreads;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
@@ -32,21 +32,21 @@ export interface Generations {
 export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): Generations {
   const { stateDir, upgradeProcessesMax: processesMax } = options;
   const { threads, control, log, isManaged } = deps;
-  const places = new SlotPlaces({
+  const usage = new LimitCounters({
     ...deps,
-    snapshot: () => control()?.plane.snapshot,
-    slotKeys: () => control()?.plane.slotKeys ?? [],
+    snapshot: () => control()?.applier.snapshot,
+    slotKeys: () => control()?.applier.slotKeys ?? [],
   });
   const older = new OldProcesses(
     { processesMax },
     {
-      ...{ ...deps, places },
+      ...{ ...deps, usage },
       pids: () => socketsIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
       connect: (pid, events) => connectForLines(socketPath(stateDir, pid), events),
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
       state: () => ({
         keys: threads.keys,
-        sources: control()?.plane.sources,
+        sources: control()?.applier.sources,
         accessLog: threads.accessLog ?? options.accessLog,
       }),
     },
@@ -54,15 +54,15 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
   const own = new ReplacedProcess(
     { isManaged },
     {
-      ...{ ...deps, places },
+      ...{ ...deps, usage },
       listen: (accept) =>
         listenForLines(socketPath(stateDir, process.pid), accept, ({ message }) =>
           log.warn("cannot open the socket for the next agent", { reason: message }),
         ),
-      useKeys: (keys) => control()?.followKeys(keys),
+      useKeys: (keys) => control()?.useKeys(keys),
       useVersion: async (sources) => {
-        const followed = await control()?.plane.follow(sources);
-        return followed?.ok === false ? err(reasonsOf(followed.error).join("; ")) : ok(undefined);
+        const applied = await control()?.applier.applyFromSuccessor(sources);
+        return applied?.ok === false ? err(reasonsOf(applied.error).join("; ")) : ok(undefined);
       },
       useAccessLog: (mode) => threads.setAccessLog(mode),
       cut: () => threads.cut(),

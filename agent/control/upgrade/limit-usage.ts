@@ -5,7 +5,7 @@ import type { ClusterSlots } from "../../policy/clusters.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-export interface HeldPlaces {
+export interface LimitUsage {
   /** Under `--connections-max`. */
   readonly connections: number;
   /** By the offset of the caller's slot. All generations hash callers with the same seed. */
@@ -14,7 +14,7 @@ export interface HeldPlaces {
   readonly limits: readonly (readonly [key: string, connections: number, requests: number])[];
 }
 
-export interface SlotPlacesDeps {
+export interface LimitCountersDeps {
   readonly slots: Slots;
   /** Slots that count callers' connections: one in every `step`. */
   readonly callerSlots: { readonly first: number; readonly count: number; readonly step: number };
@@ -25,11 +25,11 @@ export interface SlotPlacesDeps {
 
 const CONNECTIONS_SLOT = 0;
 
-export class SlotPlaces {
-  readonly #deps: SlotPlacesDeps;
+export class LimitCounters {
+  readonly #deps: LimitCountersDeps;
   readonly #limits = new WeakMap<Snapshot, ReadonlyMap<string, ClusterSlots>>();
 
-  constructor(deps: SlotPlacesDeps) {
+  constructor(deps: LimitCountersDeps) {
     this.#deps = deps;
   }
 
@@ -38,12 +38,12 @@ export class SlotPlaces {
   }
 
   /** The places of this process. */
-  read(): HeldPlaces {
+  read(): LimitUsage {
     const { slots, callerSlots } = this.#deps;
     const callers: [number, number][] = [];
     for (let offset = 0; offset < callerSlots.count; offset += callerSlots.step) {
-      const held = slots.read(callerSlots.first + offset);
-      if (held > 0) callers.push([offset, held]);
+      const used = slots.read(callerSlots.first + offset);
+      if (used > 0) callers.push([offset, used]);
     }
     const limits: [string, number, number][] = [];
     for (const [key, of] of this.#limitSlots) {
@@ -54,11 +54,11 @@ export class SlotPlaces {
   }
 
   /** Counts another process's places here. Returns the function that releases them. */
-  count({ connections, callers, limits }: HeldPlaces): () => void {
+  count({ connections, callers, limits }: LimitUsage): () => void {
     const { slots, callerSlots } = this.#deps;
     const counts: [slot: number, count: number][] = [[CONNECTIONS_SLOT, connections]];
-    for (const [offset, held] of callers)
-      if (offset < callerSlots.count) counts.push([callerSlots.first + offset, held]);
+    for (const [offset, used] of callers)
+      if (offset < callerSlots.count) counts.push([callerSlots.first + offset, used]);
     for (const [key, open, requests] of limits) {
       const of = this.#limitSlots.get(key);
       if (of !== undefined) counts.push([of.connections, open], [of.requests, requests]);

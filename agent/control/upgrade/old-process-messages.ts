@@ -1,10 +1,10 @@
 // What the serving agent and an old process send each other (record 80). The two are different builds, perhaps years apart.
 // So a reader ignores unknown messages and fields, and any other change needs a new FORMAT.
-import type { SignedManifest, Unit } from "../../api/session/session.ts";
+import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { GrownSeries } from "../../observe/metrics/series-growth.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
-import type { HeldPlaces } from "./limit-usage.ts";
+import type { LimitUsage } from "./limit-usage.ts";
 
 const FORMAT = 1;
 export const REPORT_EVERY_MS = 1_000;
@@ -23,7 +23,7 @@ export type ToOldProcess =
   | {
       readonly type: "version";
       readonly manifest: SignedManifest;
-      readonly units: readonly (Unit | string)[];
+      readonly units: readonly (ConfigUnit | string)[];
     }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** The sender was replaced, and its successor connects instead. */
@@ -39,7 +39,7 @@ export interface OldProcessReport {
   readonly connections: number;
   readonly residentBytes: number;
   /** Absent while its relays still move. */
-  readonly held?: HeldPlaces | undefined;
+  readonly held?: LimitUsage | undefined;
   /** Since its previous report. */
   readonly series: readonly GrownSeries[];
 }

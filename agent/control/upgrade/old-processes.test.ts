@@ -9,13 +9,13 @@ import { type SeriesAnnouncement, SeriesTable } from "../../observe/metrics/seri
 import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Sources } from "../config/snapshot-store.ts";
-import { SlotPlaces } from "./limit-usage.ts";
+import { LimitCounters } from "./limit-usage.ts";
 import type { FromOldProcess, ToOldProcess } from "./old-process-messages.ts";
 import {
   LASTING_SECONDS,
   OldProcesses,
   type SharedState,
-  SILENT_LOOKS_MAX,
+  SILENT_POLLS_MAX,
 } from "./old-processes.ts";
 import { ReplacedProcess, UNATTENDED_MS } from "./replaced-process.ts";
 
@@ -26,7 +26,7 @@ const sourcesOf = (...hashes: readonly string[]): Sources => ({
 const keysOf = (root: string) => ({ identities: [], trustBundle: [root] });
 
 /** One cluster, whose slots begin at `first`. */
-function placesAt(first: number) {
+function usageAt(first: number) {
   const slots = new SharedSlots(new ArrayBuffer(1_024));
   const clusters = [{ slots: { connections: first, requests: first + 2 } }];
   const snapshot = { clusters, workloads: [] } as unknown as Snapshot;
@@ -34,15 +34,15 @@ function placesAt(first: number) {
   const slotKeys = () => [["db", first] as const];
   return {
     slots,
-    places: new SlotPlaces({ slots, callerSlots, snapshot: () => snapshot, slotKeys }),
+    usage: new LimitCounters({ slots, callerSlots, snapshot: () => snapshot, slotKeys }),
   };
 }
 
 class World {
   readonly clock = new VirtualClock();
-  readonly did: string[] = [];
+  readonly events: string[] = [];
   readonly sent: ToOldProcess[] = [];
-  readonly old = placesAt(70);
+  readonly old = usageAt(70);
   readonly #series: SeriesAnnouncement[] = [];
   readonly table = new SeriesTable({ cells: 1_024 }, (one) => this.#series.push(one));
   readonly process: ReplacedProcess;
@@ -57,19 +57,19 @@ class World {
     this.process = new ReplacedProcess(
       { isManaged },
       {
-        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, places: this.old.places },
+        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, usage: this.old.usage },
         listen: (accept) => {
           this.#accept = accept;
           return { close() {} };
         },
-        useKeys: ({ trustBundle }) => void this.did.push(`keys ${trustBundle}`),
+        useKeys: ({ trustBundle }) => void this.events.push(`keys ${trustBundle}`),
         useVersion: async ({ units }) => {
           if (this.compiler === "hangs") await new Promise(() => {});
-          this.did.push(units.map(({ body }) => body).join());
+          this.events.push(units.map(({ body }) => body).join());
           return this.compiler === "works" ? ok(undefined) : err("unknown kind");
         },
         useAccessLog() {},
-        cut: () => void this.did.push("cut"),
+        cut: () => void this.events.push("cut"),
         series: () => [{ memory: this.table.memory, series: this.#series }],
         facts: () => ({ build: "1.0", residentBytes: 1 }),
       },
@@ -81,14 +81,14 @@ class World {
   }
 
   startAgent() {
-    const { slots, places } = placesAt(90);
+    const { slots, usage } = usageAt(90);
     const agent = new OldProcesses(
       { processesMax: 1 },
       {
-        ...{ timers: this.clock, log: SILENT_LOG, places },
+        ...{ timers: this.clock, log: SILENT_LOG, usage },
         pids: () => [42],
         connect: (_, events) => this.#connect(events),
-        kill: (pid) => void this.did.push(`kill ${pid}`),
+        kill: (pid) => void this.events.push(`kill ${pid}`),
         state: () => this.state,
       },
     );
@@ -131,7 +131,12 @@ test("an old process gets each change of keys, and of a burst of versions only t
   world.state = { ...world.state, keys: keysOf("two") };
   agent.publish();
   await world.pass(100);
-  expect(world.did).toEqual(["keys one", "body of a,body of b", "body of a,body of d", "keys two"]);
+  expect(world.events).toEqual([
+    "keys one",
+    "body of a,body of b",
+    "body of a,body of d",
+    "keys two",
+  ]);
   expect(world.sent.at(-2)).toMatchObject({ units: ["a", { hash: "d" }] });
 });
 
@@ -148,7 +153,7 @@ test("each count of an old process appears once, in the agent that serves at tha
   await world.pass(100);
   expect(renderPrometheus(first.series)).toMatch(/^calls 5\n[\s\S]*^took_sum 7\n/m);
   expect(renderPrometheus(second.series)).toBe("# TYPE calls counter\ncalls 2\n");
-  expect([second.status, world.did.includes("cut")]).toEqual([[], false]);
+  expect([second.status, world.events.includes("cut")]).toEqual([[], false]);
 });
 
 test("its places count under the agent's limits once its relays have moved, and until it ends", async () => {
@@ -175,7 +180,7 @@ test("beyond the bound the oldest process ends, but not for young or empty ones"
   new OldProcesses(
     { processesMax: 2 },
     {
-      ...{ timers: clock, log: SILENT_LOG, places: placesAt(90).places, kill() {} },
+      ...{ timers: clock, log: SILENT_LOG, usage: usageAt(90).usage, kill() {} },
       pids: () => [1, 2, 3, 4],
       connect: (pid, events) => {
         channels.set(pid, events);
@@ -205,7 +210,7 @@ test("an old process that follows an agent has no time limit", async () => {
   world.startAgent();
   await world.pass(1_000);
   await world.pass(4 * UNATTENDED_MS, 60_000);
-  expect(world.did).toEqual(["keys one", "body of a,body of b"]);
+  expect(world.events).toEqual(["keys one", "body of a,body of b"]);
 });
 
 test("an old process that cannot compile a version cuts its connections", async () => {
@@ -213,7 +218,7 @@ test("an old process that cannot compile a version cuts its connections", async 
   world.compiler = "fails";
   world.startAgent();
   await world.pass(100);
-  expect(world.did.at(-1)).toBe("cut");
+  expect(world.events.at(-1)).toBe("cut");
 });
 
 test.each(["reports", "applies"])("an old process that no longer %s is killed", async (what) => {
@@ -221,10 +226,10 @@ test.each(["reports", "applies"])("an old process that no longer %s is killed", 
   if (what === "reports") world.isSilent = true;
   else world.compiler = "hangs";
   world.startAgent();
-  await world.pass(1_000 * (SILENT_LOOKS_MAX - 2), 1_000);
-  expect(world.did).not.toContain("kill 42");
+  await world.pass(1_000 * (SILENT_POLLS_MAX - 2), 1_000);
+  expect(world.events).not.toContain("kill 42");
   await world.pass(3_000, 1_000);
-  expect(world.did.at(-1)).toBe("kill 42");
+  expect(world.events.at(-1)).toBe("kill 42");
 });
 
 test("under systemd an old process exits when the serving agent dies", async () => {
@@ -234,7 +239,7 @@ test("under systemd an old process exits when the serving agent dies", async () 
   world.killAgent();
   await world.pass(300);
   await world.process.abandoned;
-  expect(world.did.at(-1)).toBe("cut");
+  expect(world.events.at(-1)).toBe("cut");
 });
 
 test.each(["older", "dead without systemd"])(
@@ -246,8 +251,8 @@ test.each(["older", "dead without systemd"])(
     agent.detach("replaced");
     if (agentIs !== "older") world.killAgent();
     await world.pass(UNATTENDED_MS - 60_000, 60_000);
-    expect(world.did).not.toContain("cut");
+    expect(world.events).not.toContain("cut");
     await world.pass(120_000, 60_000);
-    expect(world.did.at(-1)).toBe("cut");
+    expect(world.events.at(-1)).toBe("cut");
   },
 );

@@ -10,7 +10,7 @@ import { GrownTable } from "../../observe/metrics/series-growth.ts";
 import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
 import type { Sources } from "../config/snapshot-store.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
-import type { SlotPlaces } from "./limit-usage.ts";
+import type { LimitCounters } from "./limit-usage.ts";
 import {
   type FromOldProcess,
   type OldProcessReport,
@@ -31,13 +31,13 @@ export interface OldProcessesDeps {
   connect(pid: number, events: LineEvents<FromOldProcess>): LineChannel<ToOldProcess>;
   kill(pid: number): void;
   state(): SharedState;
-  readonly places: Pick<SlotPlaces, "count">;
+  readonly usage: Pick<LimitCounters, "count">;
   readonly timers: Timers;
   readonly log: Log;
 }
 
 /** Looks without a report, or without `applied`, before the process is killed. They are counted, so a paused machine kills none. */
-export const SILENT_LOOKS_MAX = 30;
+export const SILENT_POLLS_MAX = 30;
 /** A process counts under the bound from this age on. By then its idle HTTP connections have ended, so they cost no older stream its life. */
 export const LASTING_SECONDS = 960;
 
@@ -47,9 +47,9 @@ interface Old {
   sent: { -readonly [part in keyof SharedState]?: SharedState[part] };
   report: OldProcessReport | undefined;
   release: (() => void) | undefined;
-  silentLooks: number;
+  silentPolls: number;
   /** Undefined: it has applied the last version. */
-  behindLooks: number | undefined;
+  behindPolls: number | undefined;
   isEnding: boolean;
 }
 
@@ -58,7 +58,7 @@ export class OldProcesses {
   readonly #deps: OldProcessesDeps;
   readonly #all = new Set<Old>();
   #table: GrownTable | undefined;
-  #look: Timer | undefined;
+  #pollTimer: Timer | undefined;
 
   constructor({ processesMax }: { readonly processesMax: number }, deps: OldProcessesDeps) {
     this.#processesMax = processesMax;
@@ -86,20 +86,20 @@ export class OldProcesses {
     this.detach("replaced");
     for (const pid of this.#deps.pids()) {
       const channel = this.#deps.connect(pid, {
-        onMessage: (message) => this.#take(old, message),
-        onClose: () => this.#lose(old),
+        onMessage: (message) => this.#onMessage(old, message),
+        onClose: () => this.#onClose(old),
       });
-      const unknown = { report: undefined, release: undefined, behindLooks: undefined };
-      const old: Old = { pid, channel, sent: {}, silentLooks: 0, isEnding: false, ...unknown };
+      const unknown = { report: undefined, release: undefined, behindPolls: undefined };
+      const old: Old = { pid, channel, sent: {}, silentPolls: 0, isEnding: false, ...unknown };
       this.#all.add(old);
     }
     this.publish();
-    this.#lookSoon();
+    this.#schedulePoll();
   }
 
   /** `replaced`: they follow the successor. `stop`: they drain and exit, as this process does. */
   detach(reason: "replaced" | "stop"): void {
-    this.#look?.cancel();
+    this.#pollTimer?.cancel();
     for (const { channel, release } of this.#all) {
       channel.send({ type: reason });
       void channel.close();
@@ -117,34 +117,34 @@ export class OldProcesses {
       if (keys !== undefined && keys !== sent.keys) channel.send({ type: "keys", keys });
       if (accessLog !== sent.accessLog) channel.send({ type: "access_log", mode: accessLog });
       old.sent = { ...sent, keys, accessLog };
-      if (sources === undefined || sources === sent.sources || old.behindLooks !== undefined)
+      if (sources === undefined || sources === sent.sources || old.behindPolls !== undefined)
         continue;
       const known = new Set(sent.sources?.units.map(({ hash }) => hash));
       const units = sources.units.map((unit) => (known.has(unit.hash) ? unit.hash : unit));
       channel.send({ type: "version", manifest: sources.manifest, units });
       old.sent.sources = sources;
-      old.behindLooks = 0;
+      old.behindPolls = 0;
     }
   }
 
-  #take(old: Old, message: FromOldProcess): void {
+  #onMessage(old: Old, message: FromOldProcess): void {
     if (message.type === "applied") {
-      old.behindLooks = undefined;
+      old.behindPolls = undefined;
       this.publish();
     }
     if (message.type !== "report") return;
     old.report = message;
-    old.silentLooks = 0;
+    old.silentPolls = 0;
     // Released first: a moment of too few places refuses no caller.
     old.release?.();
-    old.release = message.held && this.#deps.places.count(message.held);
+    old.release = message.held && this.#deps.usage.count(message.held);
     for (const grown of message.series) {
       this.#table ??= new GrownTable();
       this.#table.add(grown);
     }
   }
 
-  #lose(old: Old): void {
+  #onClose(old: Old): void {
     this.#all.delete(old);
     old.release?.();
     const connections = old.report?.connections ?? 0;
@@ -155,15 +155,15 @@ export class OldProcesses {
       });
   }
 
-  #lookSoon(): void {
+  #schedulePoll(): void {
     if (this.#all.size === 0) return;
-    const look = (): void => {
-      for (const old of this.#all) this.#watch(old);
+    const poll = (): void => {
+      for (const old of this.#all) this.#checkLiveness(old);
       this.#endSurplus();
       this.publish();
-      this.#lookSoon();
+      this.#schedulePoll();
     };
-    this.#look = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, look, SLACK_MS);
+    this.#pollTimer = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, poll, SLACK_MS);
   }
 
   /** A refused upgrade would lose nothing, but any client of a gateway could then block a security fix. */
@@ -182,9 +182,9 @@ export class OldProcesses {
     }
   }
 
-  #watch(old: Old): void {
-    if (old.behindLooks !== undefined) old.behindLooks++;
-    if (Math.max(++old.silentLooks, old.behindLooks ?? 0) !== SILENT_LOOKS_MAX) return;
+  #checkLiveness(old: Old): void {
+    if (old.behindPolls !== undefined) old.behindPolls++;
+    if (Math.max(++old.silentPolls, old.behindPolls ?? 0) !== SILENT_POLLS_MAX) return;
     this.#deps.log.error("an old process stopped following the configuration: killing it", {
       pid: old.pid,
     });

@@ -3,7 +3,7 @@
 //
 //   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
 import type { Timer, Timers } from "../../base/clock.ts";
-import { Crowd } from "../../base/fair-set.ts";
+import { FairSet } from "../../base/fair-set.ts";
 import {
   bytesIn,
   claimKeyOf,
@@ -25,7 +25,7 @@ export interface ParkedRelaysDeps {
 /** Gives relays to the next process, and closes our descriptors of those that were sent. */
 export type PassOn = (relays: readonly MovedRelay[]) => "sent" | "full" | "failed";
 /** False: the thread that asked has ended. */
-type Answer = (relay: MovedRelay | undefined) => boolean;
+type ClaimReply = (relay: MovedRelay | undefined) => boolean;
 
 /** Of all relays here. Beyond it the host with the most bytes gives way. Its relays with few bytes are taken up to twice as much. */
 export const PARKED_BYTES_MAX = 256 << 20;
@@ -46,9 +46,9 @@ interface Parked {
 export class ParkedRelays {
   readonly #deps: ParkedRelaysDeps;
   /** By the host that calls. */
-  readonly #all: Crowd<Parked>;
+  readonly #all: FairSet<Parked>;
   readonly #byKey = new Map<string, Parked>();
-  readonly #claims = new Map<string, { readonly answer: Answer; readonly limit: Timer }>();
+  readonly #claims = new Map<string, { readonly reply: ClaimReply; readonly limit: Timer }>();
   /** Relays that were claimed while others waited, by the host that calls. */
   readonly #progress = new Map<string, number>();
   readonly #bytesOf = new Map<string, number>();
@@ -58,7 +58,7 @@ export class ParkedRelays {
 
   constructor({ relaysMax }: { readonly relaysMax: number }, deps: ParkedRelaysDeps) {
     this.#deps = deps;
-    this.#all = new Crowd(relaysMax);
+    this.#all = new FairSet(relaysMax);
   }
 
   get size(): number {
@@ -72,8 +72,8 @@ export class ParkedRelays {
       this.#deps.drop(relay, "overflow");
       return;
     }
-    const room = this.#all.makeRoom(callerOf(relay), () => true);
-    if (typeof room === "object") this.#drop(room.ends, "overflow");
+    const admission = this.#all.admit(callerOf(relay), () => true);
+    if (typeof admission === "object") this.#drop(admission.evict, "overflow");
     const parked: Parked = { relay, key, limit: undefined };
     this.#wait(parked, WAITS_MAX);
     this.#all.add(callerOf(relay), parked);
@@ -97,7 +97,8 @@ export class ParkedRelays {
   /** The largest relay of the host with the most bytes. Undefined: no host has more than `bytes`. */
   #largestOfHostAbove(bytes: number): Parked | undefined {
     let [host, most] = ["", bytes];
-    for (const [one, held] of this.#bytesOf) if (held > most) [host, most] = [one, held];
+    for (const [one, parkedBytes] of this.#bytesOf)
+      if (parkedBytes > most) [host, most] = [one, parkedBytes];
     let largest: Parked | undefined;
     for (const parked of most > bytes ? this.#all.of(host) : [])
       if (largest === undefined || bytesIn(parked.relay) > bytesIn(largest.relay)) largest = parked;
@@ -106,9 +107,9 @@ export class ParkedRelays {
 
   #count(relay: MovedRelay, sign: 1 | -1): void {
     const [host, bytes] = [callerOf(relay), sign * bytesIn(relay)];
-    const held = (this.#bytesOf.get(host) ?? 0) + bytes;
-    if (held === 0) this.#bytesOf.delete(host);
-    else this.#bytesOf.set(host, held);
+    const parkedBytes = (this.#bytesOf.get(host) ?? 0) + bytes;
+    if (parkedBytes === 0) this.#bytesOf.delete(host);
+    else this.#bytesOf.set(host, parkedBytes);
     this.#bytes += bytes;
     for (const slot of relay.slots ?? []) this.#deps.slots.add(slot, sign);
   }
@@ -116,20 +117,20 @@ export class ParkedRelays {
   #wait(parked: Parked, times: number): void {
     const { end } = parked.relay.down;
     const before = this.#progress.get(end.peerAddress);
-    const look = (): void => {
+    const check = (): void => {
       const isStuck = this.#progress.get(end.peerAddress) === before;
       if (times === 1 || isStuck) this.#drop(parked, "timeout");
       else this.#wait(parked, times - 1);
     };
     const waitMs = waitMsOf(end.is === "socket" || end.isAnnounced);
-    parked.limit = this.#deps.timers.after(waitMs, look, 0);
+    parked.limit = this.#deps.timers.after(waitMs, check, 0);
   }
 
   /** `answer` gets undefined if no relay has that key within CLAIM_MS, whether the id is wrong or the identity. */
-  claim(key: string, answer: Answer): void {
+  claim(key: string, reply: ClaimReply): void {
     this.#takeClaim(key)?.(undefined);
     const limit = this.#deps.timers.after(CLAIM_MS, () => this.#takeClaim(key)?.(undefined));
-    this.#claims.set(key, { answer, limit });
+    this.#claims.set(key, { reply, limit });
     const parked = this.#byKey.get(key);
     if (parked !== undefined && this.#state === "serving" && this.#give(parked.relay, key))
       this.#remove(parked);
@@ -141,16 +142,16 @@ export class ParkedRelays {
   }
 
   hold(): void {
-    this.#become("holding");
+    this.#setState("holding");
   }
 
   passOn(to: PassOn): void {
-    this.#become(to);
+    this.#setState(to);
     this.flush();
   }
 
   /** Peers ask again, and reach the next process. */
-  #become(state: "holding" | PassOn): void {
+  #setState(state: "holding" | PassOn): void {
     this.#state = state;
     for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.(undefined);
   }
@@ -174,13 +175,13 @@ export class ParkedRelays {
   }
 
   #send(to: PassOn): void {
-    for (const parcel of parcelsOf(this.#all.all())) {
-      const outcome = to(parcel.map(({ relay }) => relay));
+    for (const batch of batchesOf(this.#all.all())) {
+      const outcome = to(batch.map(({ relay }) => relay));
       if (outcome === "full") {
         this.#flushAfter(RETRY_MS);
         return;
       }
-      for (const parked of parcel)
+      for (const parked of batch)
         if (outcome === "sent") this.#remove(parked);
         else this.#drop(parked, "not_passed_on");
     }
@@ -194,11 +195,11 @@ export class ParkedRelays {
     return true;
   }
 
-  #takeClaim(key: string): Answer | undefined {
+  #takeClaim(key: string): ClaimReply | undefined {
     const claim = this.#claims.get(key);
     this.#claims.delete(key);
     claim?.limit.cancel();
-    return claim?.answer;
+    return claim?.reply;
   }
 
   #drop(parked: Parked, reason: string): void {
@@ -217,16 +218,16 @@ export class ParkedRelays {
 
 const callerOf = ({ down }: MovedRelay): string => down.end.peerAddress;
 
-function* parcelsOf(all: Iterable<Parked>): Iterable<readonly Parked[]> {
-  let parcel: Parked[] = [];
+function* batchesOf(all: Iterable<Parked>): Iterable<readonly Parked[]> {
+  let batch: Parked[] = [];
   let bytes = 0;
   for (const parked of all) {
-    parcel.push(parked);
+    batch.push(parked);
     bytes += bytesIn(parked.relay);
-    if (parcel.length < RELAYS_MAX && bytes < BYTES_MAX) continue;
-    yield parcel;
-    parcel = [];
+    if (batch.length < RELAYS_MAX && bytes < BYTES_MAX) continue;
+    yield batch;
+    batch = [];
     bytes = 0;
   }
-  if (parcel.length > 0) yield parcel;
+  if (batch.length > 0) yield batch;
 }

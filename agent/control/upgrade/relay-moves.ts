@@ -4,13 +4,13 @@ import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.
 import type { Log } from "../../base/log.ts";
 import { type MovedRelay, withoutBytes } from "../../base/net/relay-state.ts";
 import type { Slots } from "../../base/slots.ts";
-import type { KeptDescriptor, Notifier } from "../../os/process/sd-notify.ts";
-import { PARCEL_FORMAT, Parcels, STORED_PARCEL } from "../../os/tcp/fd-passing.ts";
-import type { MovingFromThread, MovingToThread } from "../supervisor/moving-messages.ts";
+import type { NamedDescriptor, Notifier } from "../../os/process/sd-notify.ts";
+import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "../../os/tcp/fd-passing.ts";
+import type { HandoverFromThread, HandoverToThread } from "../supervisor/handover-messages.ts";
 import { ParkedRelays } from "./parked-relays.ts";
 
-export interface MovingThread {
-  readonly handle: { send(message: MovingToThread): void };
+export interface HandoverThread {
+  readonly handle: { send(message: HandoverToThread): void };
   readonly descriptors: { readonly epoll: number } | undefined;
   readonly serving: { readonly version: number };
   readonly stage: string;
@@ -22,13 +22,13 @@ export interface RelayMovesDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly slots: Slots;
-  threads(): readonly MovingThread[];
+  threads(): readonly HandoverThread[];
 }
 
 /** The name tells the format: a successor that does not know it closes the mailbox, and relays stay with the old process. */
-const MAILBOX = `mailbox.${PARCEL_FORMAT}`;
-export const holdsRelays = ({ name }: KeptDescriptor): boolean =>
-  name === MAILBOX || name === STORED_PARCEL;
+const MAILBOX = `mailbox.${RELAY_BATCH_FORMAT}`;
+export const holdsRelays = ({ name }: NamedDescriptor): boolean =>
+  name === MAILBOX || name === STORED_RELAYS_NAME;
 
 /** In a restart, how long peers may take to pause. A stalled link needs 1.5 s until it reads again. */
 export const MOVE_LIMIT_MS = 5_000;
@@ -41,19 +41,19 @@ const QUIET_MS = 3_000;
 export class RelayMoves {
   readonly #deps: RelayMovesDeps;
   readonly #parked: ParkedRelays;
-  readonly #ready = new WeakSet<MovingThread>();
+  readonly #ready = new WeakSet<HandoverThread>();
   readonly #lost = new Map<string, number>();
-  #made: Parcels | undefined;
+  #lazyFdPassing: FdPassing | undefined;
   #inbox: number | undefined;
-  #outbox: ReturnType<Parcels["openMailbox"]>;
+  #outbox: ReturnType<FdPassing["openMailbox"]>;
   #poll: Timer | undefined;
-  #heardMs = 0;
-  #turn = 0;
+  #receivedAtMs = 0;
+  #nextThread = 0;
   #hasServed = false;
 
   /** `kept`: the descriptors that holdsRelays() is true for. */
   constructor(
-    { relaysMax, kept }: { readonly relaysMax: number; readonly kept: readonly KeptDescriptor[] },
+    { relaysMax, kept }: { readonly relaysMax: number; readonly kept: readonly NamedDescriptor[] },
     deps: RelayMovesDeps,
   ) {
     this.#deps = deps;
@@ -64,16 +64,16 @@ export class RelayMoves {
         slots: deps.slots,
         adopt: (relay) => this.#adopt(relay),
         drop: (relay, reason) => {
-          this.#parcels.reset(relay);
+          this.#fdPassing.reset(relay);
           this.#countLost(reason, 1);
           this.#nextServing()?.handle.send({ type: "dropped", relay: withoutBytes(relay) });
         },
       },
     );
     this.#inbox = kept.find(({ name }) => name === MAILBOX)?.fd;
-    const stored = kept.filter(({ name }) => name === STORED_PARCEL).map(({ fd }) => fd);
+    const stored = kept.filter(({ name }) => name === STORED_RELAYS_NAME).map(({ fd }) => fd);
     if (stored.length === 0) return;
-    const { relays, lost } = this.#parcels.recover(stored);
+    const { relays, lost } = this.#fdPassing.recover(stored);
     deps.log.info("took over TCP connections of the previous process", {
       connections: relays.length,
     });
@@ -81,9 +81,9 @@ export class RelayMoves {
     if (lost > 0) this.#countLost("bytes_lost", lost);
   }
 
-  get #parcels(): Parcels {
-    this.#made ??= new Parcels();
-    return this.#made;
+  get #fdPassing(): FdPassing {
+    this.#lazyFdPassing ??= new FdPassing();
+    return this.#lazyFdPassing;
   }
 
   /** A predecessor can pass its relays on to this process. */
@@ -103,11 +103,11 @@ export class RelayMoves {
 
   /** This process is the host's agent from now on: its predecessor begins to send. */
   succeed(): void {
-    this.#heardMs = this.#deps.clock.nowMs();
+    this.#receivedAtMs = this.#deps.clock.nowMs();
     this.#pollInbox();
   }
 
-  heard(thread: MovingThread, message: MovingFromThread): void {
+  onMessage(thread: HandoverThread, message: HandoverFromThread): void {
     if (message.type === "parked") this.#parked.add(message.relay);
     else if (message.type === "only_movable") this.#ready.add(thread);
     else {
@@ -115,17 +115,17 @@ export class RelayMoves {
       this.#parked.claim(message.key, (relay) => {
         if (!this.#deps.threads().includes(thread)) return false;
         if (relay !== undefined) this.#holdFor(thread, relay);
-        thread.handle.send({ type: "claimed", turn: message.turn, relay });
+        thread.handle.send({ type: "claimed", requestId: message.requestId, relay });
         return true;
       });
     }
   }
 
-  #nextServing(): MovingThread | undefined {
+  #nextServing(): HandoverThread | undefined {
     const serving = this.#deps
       .threads()
       .filter(({ stage, serving }) => stage === "serves" && serving.version >= 0);
-    return serving[this.#turn++ % serving.length];
+    return serving[this.#nextThread++ % serving.length];
   }
 
   #adopt(relay: MovedRelay): boolean {
@@ -136,17 +136,17 @@ export class RelayMoves {
     return true;
   }
 
-  #holdFor({ descriptors }: MovingThread, relay: MovedRelay): void {
-    if (descriptors !== undefined) this.#parcels.holdIn(descriptors.epoll, relay);
+  #holdFor({ descriptors }: HandoverThread, relay: MovedRelay): void {
+    if (descriptors !== undefined) this.#fdPassing.holdIn(descriptors.epoll, relay);
   }
 
   /** One log line and one message a second at most. */
   #countLost(reason: string, count: number): void {
-    if (this.#lost.size === 0) this.#deps.timers.after(1_000, () => this.#tellLost());
+    if (this.#lost.size === 0) this.#deps.timers.after(1_000, () => this.#reportLost());
     this.#lost.set(reason, (this.#lost.get(reason) ?? 0) + count);
   }
 
-  #tellLost(): void {
+  #reportLost(): void {
     for (const [reason, count] of this.#lost)
       this.#deps.threads()[0]?.handle.send({ type: "lost", reason, count });
     this.#lost.clear();
@@ -162,43 +162,43 @@ export class RelayMoves {
   }
 
   get #isInboxQuiet(): boolean {
-    return this.#inbox === undefined || this.#deps.clock.nowMs() - this.#heardMs > QUIET_MS;
+    return this.#inbox === undefined || this.#deps.clock.nowMs() - this.#receivedAtMs > QUIET_MS;
   }
 
   #readInbox(): void {
     while (this.#inbox !== undefined) {
-      const relays = this.#parcels.receive(this.#inbox);
+      const relays = this.#fdPassing.receive(this.#inbox);
       if (relays === "empty") return;
       if (relays === "closed") {
-        this.#parcels.close(this.#inbox);
+        this.#fdPassing.close(this.#inbox);
         this.#inbox = undefined;
         return;
       }
-      this.#heardMs = this.#deps.clock.nowMs();
+      this.#receivedAtMs = this.#deps.clock.nowMs();
       for (const relay of relays) this.#parked.add(relay);
     }
   }
 
   #closeInbox(): void {
     this.#poll?.cancel();
-    if (this.#inbox !== undefined) this.#parcels.refuseMore(this.#inbox);
+    if (this.#inbox !== undefined) this.#fdPassing.refuseMore(this.#inbox);
     this.#readInbox();
   }
 
   // ---- to the next process
 
   /** For a successor that is about to start. settleMailbox() follows. */
-  openMailbox(): readonly KeptDescriptor[] {
-    this.#outbox = this.#parcels.openMailbox();
+  openMailbox(): readonly NamedDescriptor[] {
+    this.#outbox = this.#fdPassing.openMailbox();
     return this.#outbox === undefined ? [] : [{ name: MAILBOX, fd: this.#outbox.reader }];
   }
 
   /** `isTaken`: the successor serves, and reads the mailbox. */
-  settleMailbox(isTaken: boolean): void {
+  settleMailbox(isInUse: boolean): void {
     if (this.#outbox === undefined) return;
-    this.#parcels.close(this.#outbox.reader);
-    if (isTaken) return;
-    this.#parcels.close(this.#outbox.writer);
+    this.#fdPassing.close(this.#outbox.reader);
+    if (isInUse) return;
+    this.#fdPassing.close(this.#outbox.writer);
     this.#outbox = undefined;
   }
 
@@ -207,21 +207,21 @@ export class RelayMoves {
     const writer = this.#outbox?.writer;
     this.#hasServed = true;
     this.#parked.passOn((relays) => {
-      const outcome = writer === undefined ? "failed" : this.#parcels.send(writer, relays);
-      if (outcome === "sent") for (const relay of relays) this.#parcels.release(relay);
+      const outcome = writer === undefined ? "failed" : this.#fdPassing.send(writer, relays);
+      if (outcome === "sent") for (const relay of relays) this.#fdPassing.release(relay);
       return outcome;
     });
     const drained = drain();
     if (writer === undefined) {
-      this.#tellAll({ type: "stop_moving" });
+      this.#broadcast({ type: "stop_moving" });
       this.#closeInbox();
       this.#deps.log.warn(
         "the new agent cannot take over TCP connections: they stay with this process",
       );
     } else {
-      this.#tellAll({ type: "move_out", limitMs: undefined });
-      void this.#until(() => !this.#parcels.hasReader(writer), POLL_QUIET_MS).then(() =>
-        this.#tellAll({ type: "stop_moving" }),
+      this.#broadcast({ type: "move_out", limitMs: undefined });
+      void this.#until(() => !this.#fdPassing.hasReader(writer), POLL_QUIET_MS).then(() =>
+        this.#broadcast({ type: "stop_moving" }),
       );
     }
     await drained;
@@ -231,33 +231,34 @@ export class RelayMoves {
   }
 
   /** A restart. Relays go on until all other connections have ended, so that their pause is short. `drain` is as in handOver(). */
-  async store(drain: () => Promise<unknown>, notifier: Pick<Notifier, "tell">): Promise<void> {
+  async store(drain: () => Promise<unknown>, notifier: Pick<Notifier, "notify">): Promise<void> {
     this.#hasServed = true;
     this.#parked.hold();
     const drained = drain();
-    const isReady = (thread: MovingThread): boolean => thread.isDrained || this.#ready.has(thread);
+    const isReady = (thread: HandoverThread): boolean =>
+      thread.isDrained || this.#ready.has(thread);
     await Promise.race([this.#until(() => this.#deps.threads().every(isReady)), drained]);
     await this.#until(() => this.#isInboxQuiet); // the predecessor is told to stop too
-    this.#tellAll({ type: "move_out", limitMs: MOVE_LIMIT_MS });
+    this.#broadcast({ type: "move_out", limitMs: MOVE_LIMIT_MS });
     // Peers wait from now on, so a reader that takes its last bytes slowly must not delay the restart.
     await Promise.race([drained, this.#wait(MOVE_LIMIT_MS + CUT_MS)]);
     this.#closeInbox();
     const connections = this.#parked.size;
     this.#parked.passOn((relays) => {
-      const stored = this.#parcels.store(relays, notifier);
+      const stored = this.#fdPassing.store(relays, notifier);
       if (stored === undefined) {
         this.#deps.log.error("failed to store TCP connections", { connections: relays.length });
         return "failed";
       }
-      for (const relay of relays) this.#parcels.release(relay);
-      this.#parcels.close(stored);
+      for (const relay of relays) this.#fdPassing.release(relay);
+      this.#fdPassing.close(stored);
       return "sent";
     });
     if (connections > 0)
       this.#deps.log.info("stored TCP connections for the next process", { connections });
   }
 
-  #tellAll(message: MovingToThread): void {
+  #broadcast(message: HandoverToThread): void {
     for (const { handle } of this.#deps.threads()) handle.send(message);
   }
 

@@ -3,7 +3,7 @@
 //
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
 //                                         \--that agent dies, or a version does not compile--> cuts its connections
-import type { Unit } from "../../api/session/session.ts";
+import type { ConfigUnit } from "../../api/session/session.ts";
 import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Result } from "../../base/result.ts";
@@ -13,7 +13,7 @@ import { SeriesGrowth } from "../../observe/metrics/series-growth.ts";
 import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
 import type { Sources } from "../config/snapshot-store.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
-import type { SlotPlaces } from "./limit-usage.ts";
+import type { LimitCounters } from "./limit-usage.ts";
 import { type FromOldProcess, REPORT_EVERY_MS, type ToOldProcess } from "./old-process-messages.ts";
 
 export interface ReplacedProcessConfig {
@@ -34,7 +34,7 @@ export interface ReplacedProcessDeps {
   cut(): void;
   series(): readonly TableView[];
   facts(): { readonly build: string; readonly residentBytes: number };
-  readonly places: Pick<SlotPlaces, "connections" | "read">;
+  readonly usage: Pick<LimitCounters, "connections" | "read">;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   readonly log: Log;
@@ -55,7 +55,7 @@ export class ReplacedProcess {
   readonly #stopped = Promise.withResolvers<void>();
   readonly #abandoned = Promise.withResolvers<void>();
   /** Messages are applied in order, and none before begin(). */
-  #turn = this.#begun.promise;
+  #queue = this.#begun.promise;
   #listener: { close(): void } | undefined;
   #agent: LineChannel<FromOldProcess> | undefined;
   #replacedMs: number | undefined;
@@ -114,7 +114,7 @@ export class ReplacedProcess {
     this.#agent = channel;
     this.#unattended?.cancel();
     this.#report();
-    let units = new Map<string, Unit>();
+    let units = new Map<string, ConfigUnit>();
     const isCurrent = (): boolean => this.#agent === channel;
     const apply = async (message: ToOldProcess): Promise<void> => {
       if (!isCurrent()) return;
@@ -133,7 +133,7 @@ export class ReplacedProcess {
       onMessage: (message) => {
         isExpected ||= message.type === "stop" || message.type === "replaced";
         if (message.type === "stop") this.#stopped.resolve();
-        this.#turn = this.#turn
+        this.#queue = this.#queue
           .then(() => apply(message))
           .catch((cause: unknown) => this.#cut("cannot follow the serving agent", String(cause)));
       },
@@ -162,8 +162,8 @@ export class ReplacedProcess {
   }
 
   #cut(problem: string, reason: string): void {
-    const { log, places, cut } = this.#deps;
-    const { connections } = places;
+    const { log, usage, cut } = this.#deps;
+    const { connections } = usage;
     if (connections > 0)
       log.error(`${problem}: this old process resets its connections`, { reason, connections });
     cut();
@@ -171,7 +171,7 @@ export class ReplacedProcess {
 
   #reportSoon(): void {
     const report = (): void => {
-      const { connections } = this.#deps.places;
+      const { connections } = this.#deps.usage;
       // A relay that moves would count twice for a second, and the successor could refuse it.
       if (this.#connections !== "settled")
         this.#connections = this.#connections === connections ? "settled" : connections;
@@ -183,13 +183,13 @@ export class ReplacedProcess {
 
   #report(isLast = false): void {
     if (this.#agent === undefined || this.#replacedMs === undefined) return;
-    const { places, clock, facts, series } = this.#deps;
+    const { usage, clock, facts, series } = this.#deps;
     this.#agent.send({
       type: "report",
       ...facts(),
       replacedSeconds: Math.round((clock.nowMs() - this.#replacedMs) / 1_000),
-      connections: isLast ? 0 : places.connections,
-      held: this.#connections === "settled" ? places.read() : undefined,
+      connections: isLast ? 0 : usage.connections,
+      held: this.#connections === "settled" ? usage.read() : undefined,
       series: this.#growth.take(series()),
     });
   }
@@ -199,7 +199,7 @@ export class ReplacedProcess {
   }
 }
 
-function unitOf(unit: Unit | string, known: ReadonlyMap<string, Unit>): Unit {
+function unitOf(unit: ConfigUnit | string, known: ReadonlyMap<string, ConfigUnit>): ConfigUnit {
   const whole = typeof unit === "string" ? known.get(unit) : unit;
   if (whole === undefined) throw new Error("a version names a unit that was not sent");
   return whole;

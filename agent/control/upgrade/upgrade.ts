@@ -4,25 +4,25 @@
 //                          \--it does not--> serving, as before
 import type { Log } from "../../base/log.ts";
 import { err, type Result } from "../../base/result.ts";
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import type { SuccessorTarget } from "../../os/process/successor.ts";
 
 export interface UpgradeConfig {
   /** What the agent was started with, behind the executable's name. */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   /** How long connections may live on in the old process; Infinity: no limit. */
   readonly drainLimitMs: number;
 }
 
 export interface UpgradeDeps {
   start(
-    words: readonly string[],
-    sockets: readonly KeptDescriptor[],
+    args: readonly string[],
+    sockets: readonly NamedDescriptor[],
     withinMs: number,
     target?: SuccessorTarget,
   ): Promise<Result<number, string>>;
   /** Every listening socket of this process. */
-  sockets(): Promise<readonly KeptDescriptor[]>;
+  sockets(): Promise<readonly NamedDescriptor[]>;
   /** Ends the talk with the server and all writing to the state directory; the data path goes on. */
   pause(): Promise<void>;
   resume(): void;
@@ -89,7 +89,7 @@ export class Upgrade {
   async #try(target: SuccessorTarget | undefined): Promise<Result<number, string>> {
     await this.#deps.pause();
     const sockets = await this.#deps.sockets();
-    return this.#deps.start(this.#config.words, sockets, SERVES_WITHIN_MS, target);
+    return this.#deps.start(this.#config.args, sockets, SERVES_WITHIN_MS, target);
   }
 
   async #handOver(pid: number): Promise<void> {

@@ -27,11 +27,11 @@ test("a claim rides a number of times that grows with the pool, the least travel
   queue.add(claim("a", "suspect"));
   expect(queue.take(1_000, 9)).toHaveLength(1);
   queue.add(claim("b", "suspect"));
-  const room = claimBytes(claim("b", "suspect"));
-  expect(queue.take(room, 9).map(({ name }) => name)).toEqual(["b"]);
-  let rides = 2;
-  while (queue.size > 0) rides += queue.take(1_000, 9).length;
-  expect(rides).toBe(8);
+  const capacity = claimBytes(claim("b", "suspect"));
+  expect(queue.take(capacity, 9).map(({ name }) => name)).toEqual(["b"]);
+  let transmissions = 2;
+  while (queue.size > 0) transmissions += queue.take(1_000, 9).length;
+  expect(transmissions).toBe(8);
   expect(queue.take(1_000, 9)).toEqual([]);
 });
 

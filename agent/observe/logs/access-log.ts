@@ -61,11 +61,11 @@ export class AccessLog extends LineBatch {
   mode: AccessLogMode;
   listener: CallListener | undefined;
   /** Gets the failed calls, in every mode. */
-  recorder: { keep(call: LoggedCall): void } | undefined;
+  recorder: { record(call: LoggedCall): void } | undefined;
   /** Some format or filter reads headers of responses. */
   readsResponses = false;
   /** Some format has the local address of upstream connections. */
-  readsLocalEnds = false;
+  readsLocalAddresses = false;
 
   constructor(config: AccessLogConfig, sink: AccessLogSink) {
     super(config.batchCharsMax, sink);
@@ -96,7 +96,7 @@ export class AccessLog extends LineBatch {
     const line = this.wants(call.isFailed) ? callLine(call) : undefined;
     if (line !== undefined) this.addLine(line);
     this.listener?.ended(call, line);
-    if (call.isFailed) this.recorder?.keep(call);
+    if (call.isFailed) this.recorder?.record(call);
   }
 
   /** Writes it in every mode. */

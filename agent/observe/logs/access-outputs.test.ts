@@ -1,7 +1,7 @@
 // From a MeshConfig and Telemetry resources to lines, through the compiler and two real data planes.
 import { expect, test } from "bun:test";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
-import { answerEach, OK } from "../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
 import {
@@ -13,8 +13,8 @@ import { readResources } from "../../api/read-yaml.ts";
 import { WATCH_LEASE_MS, type Watch } from "../../api/session/watches.ts";
 import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
-import { closedForm } from "../../policy/fail-closed/closed-form.ts";
-import { Vocabulary } from "../../policy/fail-closed/document-reader.ts";
+import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
+import { Capabilities } from "../../policy/fail-closed/document-reader.ts";
 import { ANNOUNCED } from "../../policy/fail-closed/enforced-fields.ts";
 import { AccessOutputs } from "./access-outputs.ts";
 
@@ -24,16 +24,16 @@ kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }
 spec: ${JSON.stringify(spec)}
 `;
-const logging = (place: string, ...entries: object[]): string =>
-  telemetryDocument(place, `accessLogging: ${JSON.stringify(entries)}`);
+const logging = (name: string, ...entries: object[]): string =>
+  telemetryDocument(name, `accessLogging: ${JSON.stringify(entries)}`);
 const to = (...names: string[]) => ({ providers: names.map((name) => ({ name })) });
 const STDOUT = { accessLogFile: "/dev/stdout" };
 
 /** The logs of the host that runs `server`. */
 function logged(documents: string) {
   const mesh = new DocumentMesh(documents);
-  const app = { answer: OK };
-  serve(mesh, 8080, (end, nth) => answerEach(app.answer)(end, nth), "10.0.0.2");
+  const app = { response: OK };
+  serve(mesh, 8080, (end, nth) => respondEach(app.response)(end, nth), "10.0.0.2");
   const { accessLog } = mesh.server.plane.deps;
   let written = "";
   const outputs = new AccessOutputs({
@@ -42,8 +42,8 @@ function logged(documents: string) {
       written += lines;
     },
   });
-  outputs.follow(compileDocuments(documents).server);
-  const ask = (target = "/", ...headers: string[]): string => {
+  outputs.update(compileDocuments(documents).server);
+  const request = (target = "/", ...headers: string[]): string => {
     written = "";
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...headers, "", ""].join("\r\n");
     mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(head));
@@ -52,29 +52,31 @@ function logged(documents: string) {
     expect(mesh.bugs).toEqual([]);
     return written;
   };
-  return { mesh, app, outputs, accessLog, ask };
+  return { mesh, app, outputs, accessLog, request };
 }
 
 test("accessLogFile writes Istio's default line, without tokens or a path that the caller made up", () => {
-  const { ask } = logged(meshConfig(STDOUT));
-  expect(ask("/a?access_token=s&b=1", "user-agent: curl 8", "x-envoy-original-path: /lie")).toMatch(
+  const { request } = logged(meshConfig(STDOUT));
+  expect(
+    request("/a?access_token=s&b=1", "user-agent: curl 8", "x-envoy-original-path: /lie"),
+  ).toMatch(
     /^\[20[-\d]+T[:\d]+\.\d{3}Z\] "GET \/a\?access_token=-&b=1 HTTP\/1.1" 200 - via_upstream - "-" \d+ \d+ \d+ \d+ "-" "curl 8" "[-\da-f]{36}" "server" "10.0.0.2:8080" inbound\|8080\S+ - 10.0.0.2:8080 10.0.0.1:\d+ \S+ \S+\n$/,
   );
-  expect(ask("/next")).toContain('"-" "-" "');
+  expect(request("/next")).toContain('"-" "-" "');
 });
 
 test("a caller cannot forge a line, a field or a priority, in text or in JSON", () => {
   const evil = 'x-a: <3>" 200 \\ \t\x85\x9b %RESPONSE_CODE%';
   const accessLogFormat = '%REQ(x-a)% "%REQ(x-a)%" %RESPONSE_CODE%';
   const text = logged(meshConfig({ ...STDOUT, accessLogFormat }));
-  expect(text.ask("/", evil)).toMatch(/^\\u003c[!#-~]+ "[ !#-~]+%RESPONSE_CODE%" 200\n$/);
+  expect(text.request("/", evil)).toMatch(/^\\u003c[!#-~]+ "[ !#-~]+%RESPONSE_CODE%" 200\n$/);
   const json = logged(meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }));
-  for (const { ask } of [text, json]) {
+  for (const { request } of [text, json]) {
     const long = "\x85".repeat(9_000);
-    const line = ask(`/${"p".repeat(9_000)}`, `x-a: ${long}`, `user-agent: ${long}`);
+    const line = request(`/${"p".repeat(9_000)}`, `x-a: ${long}`, `user-agent: ${long}`);
     expect(line).toMatch(/^[ -~]+200[ -~]*\n$/);
     expect(line.length).toBeLessThanOrEqual(LINE_BYTES_MAX + 1);
-    if (ask === json.ask)
+    if (request === json.request)
       expect(JSON.parse(line)).toMatchObject({
         downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
         ...{ direction: "inbound", workload: "default/server", service: "server.default.mesh" },
@@ -89,11 +91,11 @@ test("labels give typed JSON, with headers of the request and of the response", 
     headers: { in: "%REQ(X-No?X-In):3%", out: "%RESP(x-out)%", share: "100%%" },
   };
   const extensionProviders = [{ name: "json", envoyFileAccessLog: { logFormat: { labels } } }];
-  const { ask, app } = logged(
+  const { request, app } = logged(
     meshConfig({ extensionProviders, defaultProviders: { accessLogging: ["json"] } }),
   );
-  app.answer = OK.replace("\r\n", '\r\nx-out: a"b\r\n');
-  expect(JSON.parse(ask("/p?q", "x-in: abcdef"))).toEqual({
+  app.response = OK.replace("\r\n", '\r\nx-out: a"b\r\n');
+  expect(JSON.parse(request("/p?q", "x-in: abcdef"))).toEqual({
     ...{ code: 200, both: "200/-", absent: null, path: "/p", tries: 1 },
     year: expect.stringMatching(/^20\d\d$/),
     headers: { in: "abc", out: 'a"b', share: "100%" },
@@ -112,13 +114,13 @@ test("filters choose by status, duration and caller, and an absent attribute mat
     ["request.headers['x-a'] == 'b' || request.path.endsWith('?q')", "200"],
     ["!('x-a' in request.headers) && !has(response.grpc_status)", "200 503"],
   ]) {
-    const { ask, app } = logged(
+    const { request, app } = logged(
       meshConfig({ accessLogFormat: "%RESPONSE_CODE%" }) +
         logging("default/all", { ...to("envoy"), filter: { expression } }),
     );
-    const good = ask("/health?q");
-    app.answer = OK.replace("200", "503");
-    const codes = new Set((good + ask()).trim().split("\n"));
+    const good = request("/health?q");
+    app.response = OK.replace("200", "503");
+    const codes = new Set((good + request()).trim().split("\n"));
     expect([expression, [...codes].join(" ")]).toEqual([expression, expected]);
   }
 });
@@ -190,9 +192,9 @@ test("named providers replace inherited ones; an entry without providers changes
     const { server, problems } = compileDocuments(config + documents);
     const { client: out = [], server: into = [] } =
       server.workloads[0]?.telemetry?.accessLogs ?? {};
-    const words = (rules: typeof out) =>
+    const summary = (rules: typeof out) =>
       rules.map((one) => `${one.to.is} ${one.filter ?? "all"}`).join();
-    return [words(out), words(into), ...problems.map(({ reason }) => reason)];
+    return [summary(out), summary(into), ...problems.map(({ reason }) => reason)];
   };
   const root = logging("istio-system/mesh", to("sys", "envoy"));
   const filter = { expression: "true" };
@@ -217,8 +219,8 @@ test("an older agent ignores the log's fields, and refuses no traffic for them",
     meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }),
     "x",
   ).resources;
-  const older = new Vocabulary(ANNOUNCED.filter((word) => word !== "fields@telemetry"));
-  expect(document && closedForm(document, older).document).toMatchObject({
+  const older = new Capabilities(ANNOUNCED.filter((word) => word !== "fields@telemetry"));
+  expect(document && failClosedForm(document, older).document).toMatchObject({
     kind: "MeshConfig",
     spec: {},
   });
@@ -230,9 +232,9 @@ const WATCH: Watch = {
 };
 
 test("a tap needs no log, leaves out the query, keeps to its rate, and ends with its lease", () => {
-  const { mesh, outputs, accessLog, ask } = logged("");
+  const { mesh, outputs, accessLog, request } = logged("");
   expect([accessLog.isOn, outputs.read(WATCH).isLogged]).toEqual([false, false]);
-  for (let i = 0; i < 5; i++) expect(ask("/a?secret")).toBe("");
+  for (let i = 0; i < 5; i++) expect(request("/a?secret")).toBe("");
   const { lines, skipped } = outputs.read(WATCH);
   expect([lines.length, skipped]).toEqual([2, 3]);
   expect(JSON.parse(lines[0] ?? "")).toMatchObject({
@@ -246,12 +248,12 @@ test("a tap needs no log, leaves out the query, keeps to its rate, and ends with
 
 test("a watch of logs gets only the calls that a log wrote, also earlier ones", () => {
   const filter = { expression: "request.path != '/quiet'" };
-  const { outputs, ask } = logged(logging("default/a", { ...to("envoy"), filter }));
+  const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
   const watch: Watch = { ...WATCH, kind: "logs", tail: 5, filter: "request.path != '/other'" };
   const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
-  for (const path of ["/before", "/quiet", "/other"]) ask(path);
+  for (const path of ["/before", "/quiet", "/other"]) request(path);
   expect(paths(outputs.read(watch).earlier)).toEqual(["/before"]);
-  for (const path of ["/after", "/quiet", "/other"]) ask(path);
+  for (const path of ["/after", "/quiet", "/other"]) request(path);
   expect(paths(outputs.read(watch).lines)).toEqual(["/after"]);
 });
 
@@ -271,7 +273,7 @@ test("the debug log names the endpoint and the reason of a failed attempt, and n
 test("the record of a sampled request has the id of its trace", () => {
   const mesh = new TracedMesh(sampling(100));
   mesh.client.plane.deps.accessLog.mode = "on";
-  mesh.ask();
+  mesh.request();
   const ids = mesh.client.records().map((record) => record["trace_id"]);
   expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
 });
@@ -279,9 +281,9 @@ test("the record of a sampled request has the id of its trace", () => {
 test("the log of errors has the trace id of a failed request too", () => {
   const mesh = new TracedMesh(sampling(100));
   mesh.client.plane.deps.accessLog.mode = "errors";
-  mesh.ask();
-  mesh.appAnswers = OK.replace("200", "500");
-  mesh.ask();
+  mesh.request();
+  mesh.appResponse = OK.replace("200", "500");
+  mesh.request();
   const ids = mesh.client.records().map((record) => record["trace_id"]);
   expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
 });
@@ -289,7 +291,7 @@ test("the log of errors has the trace id of a failed request too", () => {
 test("the log of errors names a request by its normalised line, with or without a Host", () => {
   const { mesh, app } = logged(meshConfig({}));
   mesh.client.plane.deps.accessLog.mode = "errors";
-  app.answer = OK.replace("200", "404");
+  app.response = OK.replace("200", "404");
   for (const head of [
     "\r\nDELETE http://server/a/../%62?c HTTP/1.1\r\nx: y\r\nhost: server",
     "GET /old HTTP/1.0",

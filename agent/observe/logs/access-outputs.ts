@@ -49,27 +49,27 @@ const NO_RULES: readonly Rule[] = [];
 
 export class AccessOutputs implements CallListener {
   readonly #deps: AccessOutputsDeps;
-  readonly #watches: CallWatches;
+  readonly #taps: CallWatches;
   /** By the JSON of their destination. */
   #batches = new Map<string, LineBatch>();
   /** By ownWorkloadOf(). */
   #rules = new Map<string, { readonly inbound: Rule[]; readonly outbound: Rule[] }>();
-  #followed = "";
+  #appliedConfig = "";
   /** Some batch has lines. */
   #hasLines = false;
 
   constructor(deps: AccessOutputsDeps) {
     this.#deps = deps;
-    this.#watches = new CallWatches(deps);
+    this.#taps = new CallWatches(deps);
     deps.accessLog.listener = this;
   }
 
   get isActive(): boolean {
-    return this.#rules.size > 0 || this.#watches.hasTaps;
+    return this.#rules.size > 0 || this.#taps.hasTaps;
   }
 
   /** `openExport`: needed if some rule names a collector. The compiler has checked all formats and filters. */
-  follow({ host, workloads }: Snapshot, openExport?: OpenLogExport): void {
+  update({ host, workloads }: Snapshot, openExport?: OpenLogExport): void {
     const owners = [
       {
         name: "unknown/unknown",
@@ -83,8 +83,8 @@ export class AccessOutputs implements CallListener {
       })),
     ];
     const text = JSON.stringify(owners);
-    if (text === this.#followed) return;
-    this.#followed = text;
+    if (text === this.#appliedConfig) return;
+    this.#appliedConfig = text;
     this.flush();
     this.#batches = new Map();
     this.#rules = new Map();
@@ -108,7 +108,7 @@ export class AccessOutputs implements CallListener {
         outbound: logs.client.map(compile),
       });
     }
-    this.#deps.accessLog.readsLocalEnds = text.includes("%UPSTREAM_LOCAL_");
+    this.#deps.accessLog.readsLocalAddresses = text.includes("%UPSTREAM_LOCAL_");
     const readers = text.replace(/%RESP\(x-envoy-upstream-service-time\)/gi, "");
     this.#deps.accessLog.readsResponses = /%RESP(?:ONSE_HEADER)?\(|response\s*\.\s*headers/.test(
       readers,
@@ -135,7 +135,7 @@ export class AccessOutputs implements CallListener {
       this.#hasLines = true;
       write(call, line);
     }
-    this.#watches.ended(call, line);
+    this.#taps.ended(call, line);
   }
 
   flush(): void {
@@ -149,7 +149,7 @@ export class AccessOutputs implements CallListener {
     const isLogged =
       this.#deps.accessLog.mode !== "off" ||
       names.some((name) => this.#rules.get(name)?.[watch.direction].length);
-    return { ...this.#watches.read(watch, checked(compileCallFilter(watch.filter))), isLogged };
+    return { ...this.#taps.read(watch, checked(compileCallFilter(watch.filter))), isLogged };
   }
 }
 

@@ -3,7 +3,7 @@ import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
 import { hostTag, tagOf } from "../../api/session/decisions.ts";
 import { type LogFields, SILENT_LOG } from "../../base/log.ts";
 import type { RequestView } from "../../policy/request-view.ts";
-import { DecisionBook, type Denial } from "./denial-log.ts";
+import { type Denial, DenialLog } from "./denial-log.ts";
 
 const when = (...names: string[]) =>
   names.map((name) => ({ key: { is: "header", name } as const, values: ["x"] }));
@@ -24,11 +24,11 @@ const request = (path: string, headers: Record<string, string> = {}): RequestVie
 });
 
 const WORKLOAD = server();
-const PROVEN = { identity: "spiffe://mesh/ns/default/sa/client", address: "10.0.0.1" };
+const AUTHENTICATED = { identity: "spiffe://mesh/ns/default/sa/client", address: "10.0.0.1" };
 const denial = (changes: Partial<Denial> = {}): Denial => ({
   cause: "authorization",
   by: "default/p",
-  caller: PROVEN,
+  caller: AUTHENTICATED,
   workload: WORKLOAD,
   service: "server.default.mesh",
   destination: { address: "10.0.0.2", port: 8080 },
@@ -36,10 +36,10 @@ const denial = (changes: Partial<Denial> = {}): Denial => ({
   ...changes,
 });
 
-class Kept {
+class Fixture {
   nowMs = 1_000_000;
   readonly lines: LogFields[] = [];
-  readonly book = new DecisionBook(
+  readonly denials = new DenialLog(
     { nonce: 7, hashSeed: 3 },
     {
       wallMs: () => this.nowMs,
@@ -47,18 +47,18 @@ class Kept {
     },
   );
   constructor() {
-    this.book.follow("north", { epoch: 1, version: 1 });
+    this.denials.update("north", { epoch: 1, version: 1 });
   }
 }
 
 describe("a decision", () => {
   test("has an id that leads to its host without naming it, and is found by it", () => {
-    const { book } = new Kept();
-    const id = book.note(denial());
+    const { denials } = new Fixture();
+    const id = denials.record(denial());
     expect(id).toMatch(/^[0-9a-z]{6}-00007-1$/);
     expect(tagOf(id)).toBe(hostTag("north"));
     expect(id).not.toContain("north");
-    expect(book.find(id)).toEqual({
+    expect(denials.find(id)).toEqual({
       workload: WORKLOAD,
       record: {
         id,
@@ -69,7 +69,7 @@ describe("a decision", () => {
         times: 1,
         epoch: 1,
         version: 1,
-        from: PROVEN,
+        from: AUTHENTICATED,
         to: {
           workload: "default/server",
           service: "server.default.mesh",
@@ -79,55 +79,55 @@ describe("a decision", () => {
         request: { method: "GET", path: "/a", host: "server", headers: [], notKept: [] },
       },
     });
-    expect(book.find(`${id}0`)).toBeUndefined();
+    expect(denials.find(`${id}0`)).toBeUndefined();
   });
 
   test("that is made again is the same, counted; any difference makes another", () => {
-    const kept = new Kept();
-    const { book } = kept;
-    const id = book.note(denial());
-    kept.nowMs += 5_000;
-    expect(book.note(denial({ request: request("/a?token=2") }))).toBe(id);
-    expect(book.find(id)?.record).toMatchObject({ times: 2, lastAtMs: 1_005_000 });
+    const fixture = new Fixture();
+    const { denials } = fixture;
+    const id = denials.record(denial());
+    fixture.nowMs += 5_000;
+    expect(denials.record(denial({ request: request("/a?token=2") }))).toBe(id);
+    expect(denials.find(id)?.record).toMatchObject({ times: 2, lastAtMs: 1_005_000 });
     const others = [
       denial({ request: request("/b") }),
       denial({ by: "default/q" }),
-      denial({ caller: { ...PROVEN, address: "10.0.0.9" } }),
+      denial({ caller: { ...AUTHENTICATED, address: "10.0.0.9" } }),
       denial({ destination: { address: "10.0.0.2", port: 81 } }),
       denial({ request: undefined }),
-    ].map((one) => book.note(one));
+    ].map((one) => denials.record(one));
     expect(new Set([id, ...others]).size).toBe(6);
-    book.follow("north", { epoch: 1, version: 2 });
-    expect(book.note(denial())).not.toBe(id);
+    denials.update("north", { epoch: 1, version: 2 });
+    expect(denials.record(denial())).not.toBe(id);
   });
 
   test("keeps the policies of the last versions only", () => {
-    const { book } = new Kept();
-    const id = book.note(denial());
-    for (let version = 2; version <= 4; version++) book.follow("north", { epoch: 1, version });
-    expect(book.find(id)?.workload).toBe(WORKLOAD);
-    book.follow("north", { epoch: 1, version: 5 });
-    expect(book.find(id)).toMatchObject({ workload: undefined, record: { version: 1 } });
+    const { denials } = new Fixture();
+    const id = denials.record(denial());
+    for (let version = 2; version <= 4; version++) denials.update("north", { epoch: 1, version });
+    expect(denials.find(id)?.workload).toBe(WORKLOAD);
+    denials.update("north", { epoch: 1, version: 5 });
+    expect(denials.find(id)).toMatchObject({ workload: undefined, record: { version: 1 } });
   });
 });
 
 describe("what is kept of a request", () => {
   test("is bounded: a long path and host are cut and said to be", () => {
-    const { book } = new Kept();
+    const { denials } = new Fixture();
     const long = { ...request(`/${"p".repeat(60_000)}`), authority: "h".repeat(300) };
-    const { record } = book.find(book.note(denial({ request: long }))) ?? {};
+    const { record } = denials.find(denials.record(denial({ request: long }))) ?? {};
     expect(record?.request?.path).toHaveLength(512);
     expect(record?.request?.host).toHaveLength(256);
     expect(record?.request?.notKept).toEqual([":path", ":authority"]);
     const query = request(`/a?${"q".repeat(60_000)}`);
-    expect(book.find(book.note(denial({ request: query })))?.record.request).toMatchObject({
+    expect(denials.find(denials.record(denial({ request: query })))?.record.request).toMatchObject({
       path: "/a",
       notKept: [],
     });
   });
 
   test("is no header but those that a clause names, and of those no secret and nothing long", () => {
-    const { book } = new Kept();
+    const { denials } = new Fixture();
     const workload = server("x-team", "authorization", "cookie", "x-api-key", "x-long", "x-absent");
     const headers = {
       "x-team": "blue",
@@ -137,8 +137,8 @@ describe("what is kept of a request", () => {
       "x-api-key": "s3cret",
       "x-long": "l".repeat(129),
     };
-    const asked = denial({ workload, request: request("/a", headers) });
-    const found = book.find(book.note(asked));
+    const withHeaders = denial({ workload, request: request("/a", headers) });
+    const found = denials.find(denials.record(withHeaders));
     expect(found?.record.request?.headers).toEqual([["x-team", "blue"]]);
     expect(found?.record.request?.notKept).toEqual([
       "authorization",
@@ -152,43 +152,45 @@ describe("what is kept of a request", () => {
 
 describe("a flood", () => {
   test("of strangers pushes out no record of a caller who proves who he is", () => {
-    const { book } = new Kept();
+    const { denials } = new Fixture();
     const ids = Array.from({ length: 8 }, (_, i) =>
-      book.note(denial({ request: request(`/${i}`) })),
+      denials.record(denial({ request: request(`/${i}`) })),
     );
     for (let i = 0; i < 20_000; i++)
-      book.note(
+      denials.record(
         denial({
           caller: { identity: undefined, address: `192.0.${i % 256}.${i >> 8}` },
           request: request(`/${i}`),
         }),
       );
-    expect(ids.map((id) => book.find(id)?.record.times)).toEqual(ids.map(() => 1));
+    expect(ids.map((id) => denials.find(id)?.record.times)).toEqual(ids.map(() => 1));
   });
 
   test("of one proven caller leaves most others' records, and never takes more than its part", () => {
-    const { book } = new Kept();
+    const { denials } = new Fixture();
     const of = (name: string) => ({
       identity: `spiffe://mesh/ns/default/sa/${name}`,
       address: "a",
     });
-    const others = Array.from({ length: 40 }, (_, i) => book.note(denial({ caller: of(`c${i}`) })));
-    const flood = Array.from({ length: 5_000 }, (_, i) =>
-      book.note(denial({ caller: of("mad"), request: request(`/${i}`) })),
+    const others = Array.from({ length: 40 }, (_, i) =>
+      denials.record(denial({ caller: of(`c${i}`) })),
     );
-    expect(flood.filter((id) => book.find(id) !== undefined)).toHaveLength(16);
-    expect(others.filter((id) => book.find(id) !== undefined).length).toBeGreaterThan(36);
+    const flood = Array.from({ length: 5_000 }, (_, i) =>
+      denials.record(denial({ caller: of("mad"), request: request(`/${i}`) })),
+    );
+    expect(flood.filter((id) => denials.find(id) !== undefined)).toHaveLength(16);
+    expect(others.filter((id) => denials.find(id) !== undefined).length).toBeGreaterThan(36);
   });
 
   test("is logged once a decision, and not more than ten lines a second", () => {
-    const kept = new Kept();
-    for (let i = 0; i < 100; i++) kept.book.note(denial());
-    expect(kept.lines).toHaveLength(1);
-    expect(kept.lines[0]).toMatchObject({ cause: "authorization", by: "default/p", path: "/a" });
-    for (let i = 0; i < 100; i++) kept.book.note(denial({ request: request(`/${i}`) }));
-    expect(kept.lines).toHaveLength(10);
-    kept.nowMs += 1_000;
-    kept.book.note(denial({ request: request("/last") }));
-    expect(kept.lines[10]).toMatchObject({ path: "/last", refusalsNotLogged: 91 });
+    const fixture = new Fixture();
+    for (let i = 0; i < 100; i++) fixture.denials.record(denial());
+    expect(fixture.lines).toHaveLength(1);
+    expect(fixture.lines[0]).toMatchObject({ cause: "authorization", by: "default/p", path: "/a" });
+    for (let i = 0; i < 100; i++) fixture.denials.record(denial({ request: request(`/${i}`) }));
+    expect(fixture.lines).toHaveLength(10);
+    fixture.nowMs += 1_000;
+    fixture.denials.record(denial({ request: request("/last") }));
+    expect(fixture.lines[10]).toMatchObject({ path: "/last", refusalsNotLogged: 91 });
   });
 });

@@ -13,15 +13,15 @@ import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
 import { FORWARDED_FOR } from "../../policy/authz/client-address.ts";
-import { claimsToKeep } from "../../policy/authz/recorded-claims.ts";
+import { claimsToRecord } from "../../policy/authz/recorded-claims.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 
 /** Parts for callers with an identity, and for all others. */
-const PROVEN_PARTS = 48;
-const UNPROVEN_PARTS = 16;
+const AUTHENTICATED_PARTITIONS = 48;
+const ANONYMOUS_PARTITIONS = 16;
 /** Records of a part. In all 1,024 a thread, of 2 KB at most. */
-const PLACES = 16;
+const RECORDS_PER_PARTITION = 16;
 /** Policies of so many versions are kept for records of them. */
 const VERSIONS_KEPT = 4;
 /** Of the names of all policies that did not allow it. */
@@ -56,14 +56,14 @@ export interface Denial {
   readonly request: RequestView | undefined;
 }
 
-export interface DecisionBookConfig {
+export interface DenialLogConfig {
   /** Of this thread's life; 25 bits. Not secret: whoever may ask has a token. */
   readonly nonce: number;
   /** So that nobody can choose whose part he shares; 32 bits. */
   readonly hashSeed: number;
 }
 
-export interface DecisionBookDeps {
+export interface DenialLogDeps {
   wallMs(): number;
   readonly log: Log;
 }
@@ -75,15 +75,15 @@ export interface Decision {
   readonly workload: LocalWorkload | undefined;
 }
 
-type KeptRequest = NonNullable<DecisionRecord["request"]>;
+type RecordedRequest = NonNullable<DecisionRecord["request"]>;
 
 interface Entry {
   readonly id: string;
   readonly denial: Omit<Denial, "workload" | "request">;
   readonly workload: string | undefined;
   /** Undefined once its version is not kept any more. */
-  judge: LocalWorkload | undefined;
-  readonly request: KeptRequest | undefined;
+  compiledWorkload: LocalWorkload | undefined;
+  readonly request: RecordedRequest | undefined;
   readonly generation: number;
   readonly version: Version;
   readonly firstAtMs: number;
@@ -96,12 +96,12 @@ interface Version {
   readonly version: number;
 }
 
-export class DecisionBook {
-  readonly #deps: DecisionBookDeps;
+export class DenialLog {
+  readonly #deps: DenialLogDeps;
   readonly #hashSeed: number;
   readonly #nonce: string;
-  readonly #parts: (Part | undefined)[] = [];
-  readonly #named = new WeakMap<LocalWorkload, readonly string[]>();
+  readonly #partitions: (Partition | undefined)[] = [];
+  readonly #policyHeaders = new WeakMap<LocalWorkload, readonly string[]>();
   #prefix = "";
   #count = 0;
   #generation = 0;
@@ -110,7 +110,7 @@ export class DecisionBook {
   #lines = 0;
   #unlogged = 0;
 
-  constructor({ nonce, hashSeed }: DecisionBookConfig, deps: DecisionBookDeps) {
+  constructor({ nonce, hashSeed }: DenialLogConfig, deps: DenialLogDeps) {
     this.#deps = deps;
     this.#hashSeed = hashSeed;
     this.#nonce = base32(nonce % 2 ** 25, 5);
@@ -118,22 +118,22 @@ export class DecisionBook {
   }
 
   /** From now on that version decides. */
-  follow(host: string, { epoch, version }: Version): void {
+  update(host: string, { epoch, version }: Version): void {
     this.#prefix = `${hostTag(host)}-${this.#nonce}-`;
     this.#version = { epoch, version };
     this.#generation++;
     const oldest = this.#generation - VERSIONS_KEPT;
-    for (const part of this.#parts)
-      for (const entry of part?.entries ?? [])
-        if (entry.generation <= oldest) entry.judge = undefined;
+    for (const partition of this.#partitions)
+      for (const entry of partition?.entries ?? [])
+        if (entry.generation <= oldest) entry.compiledWorkload = undefined;
   }
 
   /** Returns the decision's id. */
-  note(denial: Denial): string {
+  record(denial: Denial): string {
     const nowMs = this.#deps.wallMs();
-    const part = this.#partOf(denial.caller);
-    const request = denial.request && this.#keep(denial.request, denial.workload);
-    const known = part.find(denial, request, this.#generation);
+    const partition = this.#partitionOf(denial.caller);
+    const request = denial.request && this.#recordRequest(denial.request, denial.workload);
+    const known = partition.find(denial, request, this.#generation);
     if (known !== undefined) {
       known.times++;
       known.lastAtMs = nowMs;
@@ -144,7 +144,7 @@ export class DecisionBook {
       id: this.#prefix + base32(++this.#count, 1),
       denial: rest,
       workload: workload && `${workload.namespace}/${workload.name}`,
-      judge: workload,
+      compiledWorkload: workload,
       request,
       generation: this.#generation,
       version: this.#version,
@@ -152,15 +152,15 @@ export class DecisionBook {
       lastAtMs: nowMs,
       times: 1,
     };
-    part.add(entry);
+    partition.add(entry);
     this.#log(entry, nowMs);
     return entry.id;
   }
 
   find(id: string): Decision | undefined {
-    for (const part of this.#parts) {
-      const entry = part?.entries.find((one) => one.id === id);
-      if (entry !== undefined) return { record: recordOf(entry), workload: entry.judge };
+    for (const partition of this.#partitions) {
+      const entry = partition?.entries.find((one) => one.id === id);
+      if (entry !== undefined) return { record: recordOf(entry), workload: entry.compiledWorkload };
     }
     return undefined;
   }
@@ -168,23 +168,25 @@ export class DecisionBook {
   /** Refusals of the last `withinMs`: the newest of each part first, so that a cut list has all kinds of callers. */
   recent(withinMs: number): DecisionRecord[] {
     const sinceMs = this.#deps.wallMs() - withinMs;
-    const parts = Array.from(this.#parts, (part) =>
-      (part?.entries ?? [])
+    const partitions = Array.from(this.#partitions, (partition) =>
+      (partition?.entries ?? [])
         .filter(({ lastAtMs }) => lastAtMs >= sinceMs)
         .sort((a, b) => b.lastAtMs - a.lastAtMs),
     );
-    return interleave(parts).map(recordOf);
+    return interleave(partitions).map(recordOf);
   }
 
-  #partOf({ identity, address }: Caller): Part {
+  #partitionOf({ identity, address }: Caller): Partition {
     const hash = hashOf(identity ?? networkOf(address), this.#hashSeed);
     const at =
-      identity === undefined ? PROVEN_PARTS + (hash % UNPROVEN_PARTS) : hash % PROVEN_PARTS;
-    this.#parts[at] ??= new Part();
-    return this.#parts[at];
+      identity === undefined
+        ? AUTHENTICATED_PARTITIONS + (hash % ANONYMOUS_PARTITIONS)
+        : hash % AUTHENTICATED_PARTITIONS;
+    this.#partitions[at] ??= new Partition();
+    return this.#partitions[at];
   }
 
-  #keep(request: RequestView, workload: LocalWorkload | undefined): KeptRequest {
+  #recordRequest(request: RequestView, workload: LocalWorkload | undefined): RecordedRequest {
     const { method, path, authority } = request;
     const query = path.indexOf("?");
     const length = query < 0 ? path.length : query;
@@ -192,7 +194,7 @@ export class DecisionBook {
     if (length > PATH_CHARS_MAX) notKept.push(":path");
     if (authority.length > HOST_CHARS_MAX) notKept.push(":authority");
     const headers: [string, string][] = [];
-    for (const name of workload === undefined ? [] : this.#namedBy(workload)) {
+    for (const name of workload === undefined ? [] : this.#policyHeadersOf(workload)) {
       const value = request.header(name);
       if (value === undefined) continue;
       const isKept =
@@ -200,24 +202,24 @@ export class DecisionBook {
       if (isKept) headers.push([name, value]);
       else notKept.push(name);
     }
-    keepClaims(request, workload, headers, notKept);
+    recordClaims(request, workload, headers, notKept);
     return {
-      method: kept(method, METHOD_CHARS_MAX),
-      path: kept(path, Math.min(length, PATH_CHARS_MAX)),
-      host: kept(authority, HOST_CHARS_MAX),
+      method: truncated(method, METHOD_CHARS_MAX),
+      path: truncated(path, Math.min(length, PATH_CHARS_MAX)),
+      host: truncated(authority, HOST_CHARS_MAX),
       headers,
       notKept,
     };
   }
 
   /** Headers that clauses of its policies ask for; most ask for none. */
-  #namedBy(workload: LocalWorkload): readonly string[] {
-    const known = this.#named.get(workload);
+  #policyHeadersOf(workload: LocalWorkload): readonly string[] {
+    const known = this.#policyHeaders.get(workload);
     if (known !== undefined) return known;
     const { deny, allow } = workload.authorization;
-    const names = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(headersAsked));
+    const names = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(headersMatchedBy));
     const named = [...new Set(names)].slice(0, NAMED_MAX);
-    this.#named.set(workload, named);
+    this.#policyHeaders.set(workload, named);
     return named;
   }
 
@@ -253,20 +255,20 @@ export class DecisionBook {
   }
 }
 
-function keepClaims(
+function recordClaims(
   { user }: RequestView,
   workload: LocalWorkload | undefined,
   fields: [string, string][],
   notKept: string[],
 ): void {
   if (user === undefined || workload === undefined) return;
-  for (const [name, value] of claimsToKeep(workload.authorization, user).slice(0, CLAIMS_MAX))
+  for (const [name, value] of claimsToRecord(workload.authorization, user).slice(0, CLAIMS_MAX))
     if (value.length <= CLAIM_CHARS_MAX) fields.push([name, value]);
     else notKept.push(name);
 }
 
 /** Headers that decide whether the rule holds. */
-const headersAsked = ({ from, when }: AuthorizationRule): string[] => [
+const headersMatchedBy = ({ from, when }: AuthorizationRule): string[] => [
   ...from.flatMap(({ remoteIpBlocks, notRemoteIpBlocks }) =>
     (remoteIpBlocks ?? notRemoteIpBlocks) === undefined ? [] : FORWARDED_FOR,
   ),
@@ -276,28 +278,36 @@ const headersAsked = ({ from, when }: AuthorizationRule): string[] => [
   }),
 ];
 
-class Part {
+class Partition {
   readonly entries: Entry[] = [];
   /** Where the next goes, over the oldest. */
   #at = 0;
 
-  find(denial: Denial, request: KeptRequest | undefined, generation: number): Entry | undefined {
+  find(
+    denial: Denial,
+    request: RecordedRequest | undefined,
+    generation: number,
+  ): Entry | undefined {
     for (const entry of this.entries)
-      if (entry.generation === generation && isLike(entry, denial, request)) return entry;
+      if (entry.generation === generation && isSameDenial(entry, denial, request)) return entry;
     return undefined;
   }
 
   add(entry: Entry): void {
     this.entries[this.#at] = entry;
-    this.#at = (this.#at + 1) % PLACES;
+    this.#at = (this.#at + 1) % RECORDS_PER_PARTITION;
   }
 }
 
 /** Would be explained in the same words. */
-function isLike({ denial, judge, request }: Entry, to: Denial, asked: KeptRequest | undefined) {
+function isSameDenial(
+  { denial, compiledWorkload, request }: Entry,
+  to: Denial,
+  otherRequest: RecordedRequest | undefined,
+) {
   const { caller, destination } = denial;
   return (
-    judge === to.workload &&
+    compiledWorkload === to.workload &&
     denial.by === to.by &&
     denial.cause === to.cause &&
     caller.identity === to.caller.identity &&
@@ -306,11 +316,11 @@ function isLike({ denial, judge, request }: Entry, to: Denial, asked: KeptReques
     destination.address === to.destination.address &&
     denial.service === to.service &&
     denial.serverName === to.serverName &&
-    isSameRequest(request, asked)
+    isSameRequest(request, otherRequest)
   );
 }
 
-function isSameRequest(a: KeptRequest | undefined, b: KeptRequest | undefined): boolean {
+function isSameRequest(a: RecordedRequest | undefined, b: RecordedRequest | undefined): boolean {
   if (a === undefined || b === undefined) return a === b;
   return (
     a.path === b.path &&
@@ -328,7 +338,7 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
   return {
     id,
     cause,
-    by: kept(by, BY_CHARS_MAX),
+    by: truncated(by, BY_CHARS_MAX),
     firstAtMs,
     lastAtMs,
     times,
@@ -348,7 +358,7 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
 const decoder = new TextDecoder();
 
 /** A piece of a text holds on to all of it: what is cut is copied. */
-const kept = (text: string, charsMax: number): string =>
+const truncated = (text: string, charsMax: number): string =>
   text.length <= charsMax ? text : decoder.decode(bytesOf(text.slice(0, charsMax)));
 
 /** FNV-1a over UTF-16 units, mixed at its end: low bits choose the part. */

@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { answerEach, Hop, OK } from "../../../test/support/http/one-hop.ts";
+import { Hop, OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { CLIENT_ID, type Host, serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
-import { edgeKeyOf, type FailedCall, type Recall } from "../../api/session/recordings.ts";
+import { edgeKeyOf, type FailedCall, type RecordingQuery } from "../../api/session/recordings.ts";
 import { recordedCall } from "../../base/format/logged-call.ts";
 import { UNKNOWN_PARTY } from "../metrics/request-metrics.ts";
 import { CALLS_PER_RING, FlightRecorder, RINGS_MAX, SAMPLE_EVERY_MS } from "./flight-recorder.ts";
 
-const RECALL: Recall = { kind: "failures", edge: "", withinMs: 60_000, linesMax: 100 };
-const answer = (status: number, more = ""): string =>
+const RECALL: RecordingQuery = { kind: "failures", edge: "", withinMs: 60_000, linesMax: 100 };
+const response = (status: number, more = ""): string =>
   `HTTP/1.1 ${status} X\r\n${more}content-length: 0\r\n\r\n`;
 const get = (target: string, more = ""): string =>
   `GET ${target} HTTP/1.1\r\nhost: server\r\n${more}\r\n`;
@@ -17,8 +17,8 @@ const get = (target: string, more = ""): string =>
 function recorded(host: Host): () => FailedCall[] {
   const { recorder, decisions } = host;
   const keys = new Set<string>();
-  const keep = recorder.keep.bind(recorder);
-  recorder.keep = (call) => {
+  const keep = recorder.record.bind(recorder);
+  recorder.record = (call) => {
     const { reporter, source, destination, service } = call.traffic;
     const own = reporter === "source" ? source : destination;
     keys.add(edgeKeyOf(reporter, own, source.principal, service.host));
@@ -33,11 +33,11 @@ function recorded(host: Host): () => FailedCall[] {
 test.each(["off", "on"] as const)(
   "with the access log %s, both ends keep a failed request without its secrets",
   (accessLog) => {
-    const hop = new Hop(answerEach(answer(500)), { way: "mesh", accessLog });
+    const hop = new Hop(respondEach(response(500)), { way: "mesh", accessLog });
     const ends = [recorded(hop.mesh.client), recorded(hop.mesh.server)];
     const secrets = "authorization: Bearer SECRET\r\ncookie: SECRET\r\ncontent-length: 22\r\n";
-    hop.say(`POST /pay;sid=SECRET?key=SECRET HTTP/1.1\r\nhost: server\r\n${secrets}\r\n`);
-    hop.say("\r\nx-request-id: SECRET");
+    hop.send(`POST /pay;sid=SECRET?key=SECRET HTTP/1.1\r\nhost: server\r\n${secrets}\r\n`);
+    hop.send("\r\nx-request-id: SECRET");
     const calls = ends.flatMap((read) => read());
     const call = { method: "POST", path: "/pay", status: 500, requestId: calls[0]?.requestId };
     expect(calls).toMatchObject([call, call]);
@@ -47,19 +47,19 @@ test.each(["off", "on"] as const)(
 );
 
 test("a successful request never reaches the recorder", () => {
-  const hop = new Hop(answerEach(OK), { way: "mesh" });
+  const hop = new Hop(respondEach(OK), { way: "mesh" });
   for (const { recorder } of [hop.mesh.client, hop.mesh.server])
-    recorder.keep = () => expect.unreachable();
-  expect(hop.say(get("/a")).say(get("/b")).statuses).toEqual([200, 200]);
+    recorder.record = () => expect.unreachable();
+  expect(hop.send(get("/a")).send(get("/b")).statuses).toEqual([200, 200]);
 });
 
 test("a request that reaches no endpoint, or whose app hangs up, has its path and its flag", () => {
   const hop = new Hop();
   const read = recorded(hop.mesh.client);
-  hop.say("POST /cut HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n");
+  hop.send("POST /cut HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n");
   hop.apps[0]?.stream?.reset();
   hop.pass().mesh.swapClient({ endpoints: [], clusters: [] });
-  hop.say(get("/nowhere?x"));
+  hop.send(get("/nowhere?x"));
   expect(read().map(({ path, status }) => `${path} ${status}`)).toEqual(
     expect.arrayContaining(["/cut 503", "/nowhere 503"]),
   );
@@ -69,8 +69,8 @@ test("a request that reaches no endpoint, or whose app hangs up, has its path an
 test("a request that is too large for a retry is kept without a path, and its body is not read as one", () => {
   const hop = new Hop(undefined, { config: { replayBytesMax: 200 } });
   const read = recorded(hop.mesh.client);
-  hop.say("POST /big HTTP/1.1\r\nhost: server\r\ncontent-length: 1100\r\n\r\n");
-  hop.say("GET /SECRET".repeat(100)).answer(answer(500));
+  hop.send("POST /big HTTP/1.1\r\nhost: server\r\ncontent-length: 1100\r\n\r\n");
+  hop.send("GET /SECRET".repeat(100)).respond(response(500));
   expect(read().map(({ status, path }) => [status, path])).toEqual([[500, undefined]]);
 });
 
@@ -78,21 +78,21 @@ test("gRPC counts by its own status, and an app's 404 is left out, as in the gra
   const grpc = "content-type: application/grpc\r\n";
   const hop = new Hop();
   const read = recorded(hop.mesh.client);
-  hop.say(get("/missing")).answer(answer(404));
+  hop.send(get("/missing")).respond(response(404));
   for (const status of [5, 13])
     hop
-      .say(`POST /s/${status} HTTP/1.1\r\nhost: server\r\n${grpc}content-length: 0\r\n\r\n`)
-      .answer(answer(200, `${grpc}grpc-status: ${status}\r\n`));
+      .send(`POST /s/${status} HTTP/1.1\r\nhost: server\r\n${grpc}content-length: 0\r\n\r\n`)
+      .respond(response(200, `${grpc}grpc-status: ${status}\r\n`));
   expect(read()).toMatchObject([{ path: "/s/13", status: 200, grpcStatus: "13" }]);
 });
 
 test.each(["http", "tcp"] as const)("a refusal of %s is kept with its decision", (protocol) => {
-  const hop = new Hop(answerEach(OK), { way: "mesh", protocol });
+  const hop = new Hop(respondEach(OK), { way: "mesh", protocol });
   const read = recorded(hop.mesh.server);
   const ports = serverWorkload().ports.map((port) => ({ ...port, protocol }));
   const authorization = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
   hop.mesh.swapServer({ workloads: [serverWorkload({ ports, authorization })] });
-  hop.say(get("/admin;SECRET?SECRET"));
+  hop.send(get("/admin;SECRET?SECRET"));
   const decision = { by: "default/nobody", from: { identity: CLIENT_ID } };
   const named = protocol === "http" ? { path: "/admin", status: 403 } : { status: 0 };
   expect(read()).toMatchObject([{ protocol, decision, ...named }]);
@@ -111,7 +111,7 @@ test("memory is bounded, and neither a loud edge nor its refusals displace other
     const ends = { source: UNKNOWN_PARTY, destination: UNKNOWN_PARTY };
     const traffic = { ...ends, reporter: "source", service: { host }, security: "none" } as const;
     const record = { path, response_code: status, response_flags: "-", duration: 1 };
-    recorder.keep(recordedCall(traffic, true, record));
+    recorder.record(recordedCall(traffic, true, record));
   };
   const read = (host: string): FailedCall[] => {
     const edge = edgeKeyOf("source", UNKNOWN_PARTY, "unknown", host);

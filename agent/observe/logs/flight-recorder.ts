@@ -1,19 +1,19 @@
 // A data thread's part of the flight recorder (record 93): the last failed and the last refused calls of each edge.
 // Successful calls never reach it, and it has no timer.
 import type { DecisionRecord } from "../../api/session/decisions.ts";
-import { GRPC_AS_HTTP, REFUSALS } from "../../api/session/edges.ts";
+import { DENIAL_STATUSES, GRPC_AS_HTTP } from "../../api/session/edges.ts";
 import {
   edgeKeyOf,
   type FailedCall,
   RECORDED_CHARS_MAX,
   RECORDED_PATH_CHARS_MAX,
-  type Recall,
+  type RecordingQuery,
   withoutParameters,
 } from "../../api/session/recordings.ts";
 import type { Clock } from "../../base/clock.ts";
-import { cut, LINE_BYTES_MAX, type LoggedCall } from "../../base/format/logged-call.ts";
+import { LINE_BYTES_MAX, type LoggedCall, truncate } from "../../base/format/logged-call.ts";
 import { interleave } from "../../base/interleave.ts";
-import type { DecisionBook } from "./denial-log.ts";
+import type { DenialLog } from "./denial-log.ts";
 
 /** An edge has a ring for failures and one for refusals. One more ring replaces the one that was quiet for longest. */
 export const RINGS_MAX = 128;
@@ -24,7 +24,7 @@ export const SAMPLE_EVERY_MS = 20;
 /** The client left, or a delay was injected. */
 const HARMLESS_FLAGS = ["DC", "DI"];
 
-interface Kept {
+interface RingEntry {
   /** Monotonic. */
   readonly atMs: number;
   /** JSON is a flat copy. A slice of the request's text would keep all of that text in memory. */
@@ -32,11 +32,11 @@ interface Kept {
 }
 
 type Stored = Omit<FailedCall, "agoMs" | "decision"> & { readonly decisionId?: string | undefined };
-type Decisions = Pick<DecisionBook, "find" | "recent">;
+type Decisions = Pick<DenialLog, "find" | "recent">;
 
 export class FlightRecorder {
   readonly #clock: Pick<Clock, "nowMs">;
-  readonly #rings = new Map<string, Kept[]>();
+  readonly #rings = new Map<string, RingEntry[]>();
   readonly #keys = new WeakMap<LoggedCall["traffic"], readonly [string, string]>();
   #count = 0;
 
@@ -45,10 +45,10 @@ export class FlightRecorder {
   }
 
   /** For a call whose `isFailed` holds. An app's ordinary 4xx is left out, because it turns no edge red. */
-  keep(call: LoggedCall): void {
+  record(call: LoggedCall): void {
     const { flags, grpcStatus = "" } = call;
     const status = GRPC_AS_HTTP[grpcStatus] ?? call.status ?? 0;
-    const isRefused = REFUSALS.includes(status);
+    const isRefused = DENIAL_STATUSES.includes(status);
     // Without a flag and a status, it is a refused connection.
     const isHarmless = flags === "-" ? status > 0 : HARMLESS_FLAGS.includes(flags);
     if (isHarmless && status < 500 && !isRefused) return;
@@ -60,12 +60,12 @@ export class FlightRecorder {
     if (ring.push({ atMs, json }) > CALLS_PER_RING) ring.shift();
     this.#rings.delete(key);
     this.#rings.set(key, ring);
-    const [quietest = ""] = this.#rings.keys();
-    if (this.#rings.size > RINGS_MAX) this.#rings.delete(quietest);
+    const [leastRecent = ""] = this.#rings.keys();
+    if (this.#rings.size > RINGS_MAX) this.#rings.delete(leastRecent);
   }
 
   /** The lines of the answer, the most important first. Each has at most LINE_BYTES_MAX characters. */
-  recall({ kind, edge, withinMs, linesMax }: Recall, decisions: Decisions): string[] {
+  recall({ kind, edge, withinMs, linesMax }: RecordingQuery, decisions: Decisions): string[] {
     if (kind === "refusals")
       return decisions
         .recent(withinMs)
@@ -100,8 +100,8 @@ const isShort = (line: string): boolean => line.length <= LINE_BYTES_MAX;
 const same = (record: DecisionRecord): object => record;
 
 /** One line, if need be without the values of headers. None: it is still too long. */
-function fitted(kept: DecisionRecord, wrap: (record: DecisionRecord) => object): string[] {
-  const record = withoutParameters(kept);
+function fitted(original: DecisionRecord, wrap: (record: DecisionRecord) => object): string[] {
+  const record = withoutParameters(original);
   const whole = JSON.stringify(wrap(record));
   const { request } = record;
   if (isShort(whole) || request === undefined) return [whole].filter(isShort);
@@ -111,7 +111,7 @@ function fitted(kept: DecisionRecord, wrap: (record: DecisionRecord) => object):
 }
 
 const shortened = (text: string | undefined, charsMax: number): string | undefined =>
-  text ? cut(text, charsMax - "...".length) : undefined;
+  text ? truncate(text, charsMax - "...".length) : undefined;
 
 function storedOf({ record, status = 0, flags, attempts }: LoggedCall, count: number): Stored {
   const text = (field: string): string | undefined =>

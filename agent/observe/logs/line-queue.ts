@@ -6,7 +6,7 @@ export interface LineQueueConfig {
   /** More are dropped. */
   readonly charsMax: number;
   /** The pause after a write that had to wait. Lines gather meanwhile. */
-  readonly gatherMs: number;
+  readonly batchDelayMs: number;
 }
 
 export interface LineQueueDeps {
@@ -75,7 +75,7 @@ export class LineQueue {
           );
     this.#writing = written?.then(() => {
       this.#writing = undefined;
-      const pauseMs = this.failure === undefined ? this.#config.gatherMs : RETRY_MS;
+      const pauseMs = this.failure === undefined ? this.#config.batchDelayMs : RETRY_MS;
       this.#pause = this.#deps.timers.after(pauseMs, () => this.#write());
     });
   }
@@ -96,11 +96,11 @@ export class LineQueue {
   }
 
   #fail(lines: string, cause: unknown): void {
-    const [isNews, count] = [this.failure === undefined, countLines(lines)];
+    const [isFirstFailure, count] = [this.failure === undefined, countLines(lines)];
     this.failure = cause instanceof Error ? cause.message : String(cause);
     this.#lost += count;
     this.#deps.onDropped(count);
-    if (isNews) this.#deps.onFailing(this.failure);
+    if (isFirstFailure) this.#deps.onFailing(this.failure);
   }
 }
 

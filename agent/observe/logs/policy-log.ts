@@ -3,8 +3,13 @@
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
-import type { Asked } from "../../policy/authz/attributes.ts";
-import { auditsOf, dryRunVerdict, isAllowed, isWatched } from "../../policy/authz/authorize.ts";
+import type { AuthzInput } from "../../policy/authz/attributes.ts";
+import {
+  auditsOf,
+  dryRunVerdict,
+  hasAuditOrDryRun,
+  isAllowed,
+} from "../../policy/authz/authorize.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { SeriesTable } from "../metrics/series.ts";
@@ -22,8 +27,8 @@ interface PolicyLogDeps {
 const texts = new WeakMap<Authorization, string>();
 
 /** The policies that decide nothing, to be compared; "": there are none. */
-export function watchedIn(authorization: Authorization): string {
-  if (!isWatched(authorization)) return "";
+export function auditPoliciesKey(authorization: Authorization): string {
+  if (!hasAuditOrDryRun(authorization)) return "";
   const { audit, dryRun } = authorization;
   const text = texts.get(authorization) ?? JSON.stringify([audit, dryRun]);
   texts.set(authorization, text);
@@ -33,46 +38,52 @@ export function watchedIn(authorization: Authorization): string {
 export class PolicyLog {
   readonly #deps: PolicyLogDeps;
   /** What was told of each tunnel. */
-  readonly #told = new WeakMap<RequestView, string>();
+  readonly #lastPolicies = new WeakMap<RequestView, string>();
 
   constructor(deps: PolicyLogDeps) {
     this.#deps = deps;
   }
 
   /** Of a request that became a tunnel: told anew when those policies have changed. */
-  noteTunnel(workload: LocalWorkload, asked: Asked & { readonly request: RequestView }): void {
-    const [before, now] = [this.#told.get(asked.request), watchedIn(workload.authorization)];
-    this.#told.set(asked.request, now);
-    if (before !== undefined && before !== now) this.note(workload, asked);
+  recordTunnel(
+    workload: LocalWorkload,
+    query: AuthzInput & { readonly request: RequestView },
+  ): void {
+    const [before, now] = [
+      this.#lastPolicies.get(query.request),
+      auditPoliciesKey(workload.authorization),
+    ];
+    this.#lastPolicies.set(query.request, now);
+    if (before !== undefined && before !== now) this.record(workload, query);
   }
 
   /** Only for workloads that have such policies. An open connection is asked about again whenever these change. */
-  note({ name, namespace, authorization }: LocalWorkload, asked: Asked): void {
+  record({ name, namespace, authorization }: LocalWorkload, query: AuthzInput): void {
     const { metrics } = this.#deps;
     const workload = `${namespace}/${name}`;
-    for (const policy of auditsOf(authorization, asked)) {
+    for (const policy of auditsOf(authorization, query)) {
       metrics.counter("ironmesh_audited_total", { workload, policy }).add();
-      const allowed = String(isAllowed(authorization, asked));
-      this.#write({ audited_by: policy, allowed }, workload, asked);
+      const allowed = String(isAllowed(authorization, query));
+      this.#write({ audited_by: policy, allowed }, workload, query);
     }
-    const verdict = dryRunVerdict(authorization, asked);
+    const verdict = dryRunVerdict(authorization, query);
     if (verdict === undefined) return;
     const policy = (verdict.policy ?? "").slice(0, POLICY_CHARS_MAX);
     const would = verdict.allowed ? "allow" : "deny";
     metrics.counter("ironmesh_dry_run_total", { workload, policy, would }).add();
-    this.#write({ dry_run_would: would, policy }, workload, asked);
+    this.#write({ dry_run_would: would, policy }, workload, query);
   }
 
   /** In the words of the access log, so that both can be searched alike. */
   #write(
-    said: AccessRecord,
+    fields: AccessRecord,
     workload: string,
-    { caller, destination, request, serverName }: Asked,
+    { caller, destination, request, serverName }: AuthzInput,
   ): void {
     const { accessLog, clock } = this.#deps;
     accessLog.add({
       start_time: new Date(clock.wallMs()).toISOString(),
-      ...said,
+      ...fields,
       workload,
       port: destination.port,
       method: request?.method,

@@ -12,7 +12,7 @@ export const REQUEST_ID_CHARS = ID_END - ID_AT;
 
 export class RequestIds {
   readonly #field = bytesOf(REQUEST_ID);
-  readonly #words = new DataView(this.#field.buffer, this.#field.byteOffset + ID_AT);
+  readonly #view = new DataView(this.#field.buffer, this.#field.byteOffset + ID_AT);
   /** The id that was written last, as ASCII. */
   readonly lastBytes = this.#field.subarray(ID_AT, ID_END);
   readonly #random: Random;
@@ -35,7 +35,7 @@ export class RequestIds {
 
   /** Four digits at each of two offsets of the id. The lowest bits make the digit at `first`. */
   #writeDigits(first: number, second: number, bits: number): void {
-    this.#words.setInt32(first, fourDigitsOf(bits), true);
-    this.#words.setInt32(second, fourDigitsOf(bits >> 4), true);
+    this.#view.setInt32(first, fourDigitsOf(bits), true);
+    this.#view.setInt32(second, fourDigitsOf(bits >> 4), true);
   }
 }

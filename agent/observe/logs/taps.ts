@@ -16,7 +16,7 @@ import {
   ownWorkloadOf,
   recordedCall,
 } from "../../base/format/logged-call.ts";
-import { Budgets } from "../../base/keyed-rate-limiter.ts";
+import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 
 export interface ThreadCalls {
   /** JSON of the calls from before the watch began. Only its first read has them. */
@@ -27,15 +27,15 @@ export interface ThreadCalls {
 }
 
 /** A call costs a second's worth divided by its watch's rate. Two seconds' worth pass at once. */
-export const watchBudgets = (clock: Pick<Clock, "nowMs">) => {
-  const budgets = new Budgets({ burst: 2_000, regainMs: 1 }, clock);
-  return ({ id, rate }: Watch): boolean => budgets.take(id, 1_000 / rate) === 0;
+export const watchRateLimiter = (clock: Pick<Clock, "nowMs">) => {
+  const limiter = new KeyedRateLimiter({ burst: 2_000, refillMs: 1 }, clock);
+  return ({ id, rate }: Watch): boolean => limiter.take(id, 1_000 / rate) === 0;
 };
 
 /** Workloads and directions that have a history. One more replaces the oldest. */
 const HISTORIES_MAX = 256;
 
-interface Watching {
+interface ActiveWatch {
   watch: Watch;
   filter: CallFilter;
   lease: Timer | undefined;
@@ -52,15 +52,15 @@ interface Logged {
 
 export class CallWatches {
   readonly #timers: Timers;
-  readonly #hasRoom: (watch: Watch) => boolean;
-  #watching: readonly Watching[] = [];
+  readonly #isWithinRate: (watch: Watch) => boolean;
+  #watching: readonly ActiveWatch[] = [];
   readonly #histories = new Map<string, Logged[]>();
   /** Some watch needs calls that no log writes. */
   hasTaps = false;
 
   constructor({ clock, timers }: { readonly clock: Clock; readonly timers: Timers }) {
     this.#timers = timers;
-    this.#hasRoom = watchBudgets(clock);
+    this.#isWithinRate = watchRateLimiter(clock);
   }
 
   /** `line`: the call's default JSON, if some access log wrote the call. */
@@ -69,13 +69,13 @@ export class CallWatches {
     for (const one of this.#watching) {
       const isTap = one.watch.kind === "tap";
       if ((!isTap && line === undefined) || !one.filter(call)) continue;
-      if (one.chars >= WATCH_CHARS_MAX || !this.#hasRoom(one.watch)) {
+      if (one.chars >= WATCH_CHARS_MAX || !this.#isWithinRate(one.watch)) {
         one.skipped++;
         continue;
       }
-      const shown = isTap || line === undefined ? tapLine(call) : line;
-      one.lines.push(shown);
-      one.chars += shown.length;
+      const output = isTap || line === undefined ? tapLine(call) : line;
+      one.lines.push(output);
+      one.chars += output.length;
     }
   }
 
@@ -96,14 +96,14 @@ export class CallWatches {
   read(watch: Watch, filter: CallFilter): Omit<ThreadCalls, "isLogged"> {
     const before = this.#watching.find((one) => one.watch.id === watch.id);
     before?.lease?.cancel();
-    const next: Watching = { watch, filter, lease: undefined, lines: [], chars: 0, skipped: 0 };
+    const next: ActiveWatch = { watch, filter, lease: undefined, lines: [], chars: 0, skipped: 0 };
     next.lease = this.#timers.after(WATCH_LEASE_MS, () => this.#replace(next, []));
     this.#replace(before, [next]);
     const earlier = watch.tail === 0 ? [] : this.#earlier(filter);
     return { earlier, lines: before?.lines ?? [], skipped: before?.skipped ?? 0 };
   }
 
-  #replace(gone: Watching | undefined, added: readonly Watching[]): void {
+  #replace(gone: ActiveWatch | undefined, added: readonly ActiveWatch[]): void {
     this.#watching = [...this.#watching.filter((one) => one !== gone), ...added];
     this.hasTaps = this.#watching.some(({ watch }) => watch.kind === "tap");
   }

@@ -14,7 +14,7 @@ export interface AgentFacts {
 }
 
 /** Summed before other tasks get a turn. A full table has 14,000 series, and takes about 200 ms. */
-const SERIES_PER_TURN = 1_000;
+const SERIES_PER_BATCH = 1_000;
 
 export async function threadFamilies(
   tables: readonly TableView[],
@@ -22,8 +22,8 @@ export async function threadFamilies(
 ): Promise<Family[]> {
   const sums = new FamilySums();
   for (const { memory, series } of tables)
-    for (let from = 0; from < series.length; from += SERIES_PER_TURN) {
-      sums.add({ memory, series: series.slice(from, from + SERIES_PER_TURN) }, relabel);
+    for (let from = 0; from < series.length; from += SERIES_PER_BATCH) {
+      sums.add({ memory, series: series.slice(from, from + SERIES_PER_BATCH) }, relabel);
       await new Promise((resolve) => setImmediate(resolve));
     }
   return sums.families.map((family) => ({ ...family, help: helpOf(family.name) }));

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import {
-  ANSWERS_PER_EDGE_MAX,
   EDGES_PER_REPORT_MAX,
+  FAILURES_PER_EDGE_MAX,
   HISTOGRAM_BOUNDS,
 } from "../../api/session/edges.ts";
 import { EdgeSummary } from "./edges.ts";
@@ -95,7 +95,7 @@ describe("edges", () => {
     const family = new ConnectionFamily(table, traffic({ security: "none" }));
     for (const flags of ["-", "DC", "UF"]) {
       family.opened();
-      family.moved(100, 1);
+      family.addBytes(100, 1);
       family.closed(flags);
     }
     const [edge] = new EdgeSummary().take([view]).edges;
@@ -167,8 +167,8 @@ describe("edges", () => {
     const other = traffic({ destination: party("bank") });
     new RequestFamily(table, other).record(200, "-", 1, 1, 1);
     const { edges, omitted } = new EdgeSummary().take([view]);
-    const told = edges.map(({ destination, requests }) => [destination.workload, requests]);
-    expect([told, omitted]).toEqual([
+    const reported = edges.map(({ destination, requests }) => [destination.workload, requests]);
+    expect([reported, omitted]).toEqual([
       [
         ["shop", 2_000],
         ["bank", 1],
@@ -180,15 +180,15 @@ describe("edges", () => {
   test("kinds of failed answers are bounded, the most frequent stay", () => {
     const { table, view } = thread();
     const family = new RequestFamily(table, traffic());
-    for (let i = 0; i <= ANSWERS_PER_EDGE_MAX; i++) {
+    for (let i = 0; i <= FAILURES_PER_EDGE_MAX; i++) {
       for (let n = 0; n <= i; n++) family.record(400 + i, "-", 1, 1, 1);
     }
     const [edge] = new EdgeSummary().take([view]).edges;
-    expect(edge?.answers).toHaveLength(ANSWERS_PER_EDGE_MAX);
+    expect(edge?.answers).toHaveLength(FAILURES_PER_EDGE_MAX);
     expect(edge?.answers[0]).toEqual({
-      status: 400 + ANSWERS_PER_EDGE_MAX,
+      status: 400 + FAILURES_PER_EDGE_MAX,
       flags: "-",
-      count: ANSWERS_PER_EDGE_MAX + 1,
+      count: FAILURES_PER_EDGE_MAX + 1,
     });
   });
 });

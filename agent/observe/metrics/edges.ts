@@ -1,11 +1,11 @@
 // Who calls whom, from the counters there are: the main thread reads the tables of all threads, and what they grew by since it
 // looked last is told by edge. The data path counts nothing for it. Edges are as bounded as the series they are made of.
 import {
-  ANSWERS_PER_EDGE_MAX,
   EDGES_PER_REPORT_MAX,
   type EdgeEnd,
   type EdgeSample,
-  type FailedAnswer,
+  FAILURES_PER_EDGE_MAX,
+  type FailedResponse,
   GRPC_AS_HTTP,
   HISTOGRAM_BOUNDS,
   UNKNOWN,
@@ -13,73 +13,73 @@ import {
 import type { TableView } from "./prometheus.ts";
 import { cellsOf, isOverflow, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
 
-export interface EdgesTaken {
+export interface EdgeReport {
   readonly edges: readonly EdgeSample[];
   /** Requests and connections of no edge in the list. */
   readonly omitted: number;
 }
 
 /** Ways a connection ends that are nobody's fault: in order, and by the downstream's own will. */
-const ENDED_WELL = ["-", "DC"];
+const NORMAL_END_FLAGS = ["-", "DC"];
 
 /** What one series adds to its edge. `grown` holds the growth of each of its cells. */
-type Adder = (edge: Tally, grown: Float64Array) => void;
+type Adder = (edge: TrafficCounters, grown: Float64Array) => void;
 
-interface Followed {
+interface TrackedSeries {
   readonly index: number;
   readonly seen: Float64Array;
-  readonly edge: Tally;
+  readonly edge: TrafficCounters;
   readonly add: Adder;
 }
 
-interface FollowedTable {
+interface TrackedTable {
   readonly cells: Float64Array;
   readonly list: TableView["series"];
-  readonly series: Map<SeriesAnnouncement, Followed>;
+  readonly series: Map<SeriesAnnouncement, TrackedSeries>;
   announced: number;
 }
 
 export class EdgeSummary {
-  readonly #tables = new Map<SharedArrayBuffer, FollowedTable>();
-  readonly #edges = new Map<string, Tally>();
+  readonly #tables = new Map<SharedArrayBuffer, TrackedTable>();
+  readonly #edges = new Map<string, TrafficCounters>();
   /** Takes what series without an edge of their own grow by (see series.ts, overflow). */
-  readonly #nobody = new Tally(undefined);
+  readonly #unattributed = new TrafficCounters(undefined);
 
   /** What came since the last call, busiest edges first; each table's first call tells all it ever counted.
    *  A table that is missing once must not come back. */
-  take(tables: readonly TableView[]): EdgesTaken {
+  take(tables: readonly TableView[]): EdgeReport {
     const hasNewLists = tables.some((one) => this.#tables.get(one.memory)?.list !== one.series);
     for (const table of tables) this.#read(table);
     const current = new Set(tables.map(({ memory }) => memory));
     for (const memory of this.#tables.keys()) if (!current.has(memory)) this.#tables.delete(memory);
     const busy = [...this.#edges.values()].filter((edge) => edge.isBusy);
     busy.sort((a, b) => b.weight - a.weight);
-    const told = busy.slice(0, EDGES_PER_REPORT_MAX);
-    const edges = told.flatMap((edge) => edge.sample() ?? []);
+    const reported = busy.slice(0, EDGES_PER_REPORT_MAX);
+    const edges = reported.flatMap((edge) => edge.sample() ?? []);
     const left = busy.slice(EDGES_PER_REPORT_MAX);
-    const omitted = left.reduce((sum, edge) => sum + edge.weight, this.#nobody.weight);
+    const omitted = left.reduce((sum, edge) => sum + edge.weight, this.#unattributed.weight);
     for (const edge of busy) edge.clear();
-    this.#nobody.clear();
+    this.#unattributed.clear();
     if (hasNewLists) this.#forgetUnusedEdges();
     return { edges, omitted };
   }
 
   #read({ memory, series }: TableView): void {
     const before = this.#tables.get(memory);
-    const table: FollowedTable =
+    const table: TrackedTable =
       before?.list === series
         ? before
         : { cells: new Float64Array(memory), list: series, series: new Map(), announced: 0 };
     this.#tables.set(memory, table);
     for (; table.announced < series.length; table.announced++) {
       const announced = series[table.announced] as SeriesAnnouncement;
-      const followed = before?.series.get(announced) ?? this.#follow(announced);
-      if (followed !== undefined) table.series.set(announced, followed);
+      const tracked = before?.series.get(announced) ?? this.#track(announced);
+      if (tracked !== undefined) table.series.set(announced, tracked);
     }
     for (const one of table.series.values()) grow(one, table.cells);
   }
 
-  #follow({ name, labels, index, buckets }: SeriesAnnouncement): Followed | undefined {
+  #track({ name, labels, index, buckets }: SeriesAnnouncement): TrackedSeries | undefined {
     const add = adderOf(name, labels);
     return (
       add && {
@@ -92,26 +92,26 @@ export class EdgeSummary {
   }
 
   #forgetUnusedEdges(): void {
-    const used = new Set<Tally>();
+    const used = new Set<TrafficCounters>();
     for (const { series } of this.#tables.values())
       for (const { edge } of series.values()) used.add(edge);
     for (const [key, edge] of this.#edges) if (!used.has(edge)) this.#edges.delete(key);
   }
 
-  #edgeOf(labels: SeriesLabels): Tally {
+  #edgeOf(labels: SeriesLabels): TrafficCounters {
     const facts = factsOf(labels);
-    if (facts === undefined) return this.#nobody;
+    if (facts === undefined) return this.#unattributed;
     const key = JSON.stringify(facts);
     const known = this.#edges.get(key);
     if (known !== undefined) return known;
-    const made = new Tally(facts);
+    const made = new TrafficCounters(facts);
     this.#edges.set(key, made);
     return made;
   }
 }
 
 /** The threads write meanwhile: each cell is read once, so that nothing is told twice or lost. */
-function grow({ index, seen, edge, add }: Followed, cells: Float64Array): void {
+function grow({ index, seen, edge, add }: TrackedSeries, cells: Float64Array): void {
   let grown: Float64Array | undefined;
   for (let i = 0; i < seen.length; i++) {
     const now = cells[index + i] as number;
@@ -156,10 +156,10 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       const grpc = GRPC_AS_HTTP[labels["grpc_response_status"] ?? ""];
       const status = grpc ?? Number(labels["response_code"] ?? 0);
       const flags = labels["response_flags"] ?? "-";
-      return (edge, grown) => edge.answered(status, flags, grown[0] ?? 0);
+      return (edge, grown) => edge.addResponses(status, flags, grown[0] ?? 0);
     }
     case "istio_request_duration_milliseconds":
-      return (edge, grown) => edge.took(grown);
+      return (edge, grown) => edge.addLatencies(grown);
     case "istio_tcp_connections_opened_total":
     case "ironmesh_udp_flows_opened_total":
       return (edge, [count = 0]) => {
@@ -169,7 +169,7 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       return (edge, [count = 0]) => edge.denied(count);
     case "istio_tcp_connections_closed_total":
     case "ironmesh_udp_flows_closed_total":
-      return ENDED_WELL.includes(labels["response_flags"] ?? "-")
+      return NORMAL_END_FLAGS.includes(labels["response_flags"] ?? "-")
         ? undefined
         : (edge, [count = 0]) => {
             edge.broken += count;
@@ -190,10 +190,10 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
 }
 
 /** What one edge grew by since it was cleared. */
-class Tally {
+class TrafficCounters {
   readonly #facts: EdgeFacts | undefined;
   readonly #latencies = new Float64Array(HISTOGRAM_BOUNDS.length + 1);
-  readonly #answers = new Map<string, FailedAnswer>();
+  readonly #failedResponses = new Map<string, FailedResponse>();
   #requests = 0;
   #failed = 0;
   opened = 0;
@@ -213,26 +213,26 @@ class Tally {
     return this.weight > 0 || this.sentBytes > 0 || this.receivedBytes > 0;
   }
 
-  answered(status: number, flags: string, count: number): void {
+  addResponses(status: number, flags: string, count: number): void {
     this.#requests += count;
-    const isUnanswered = status === 0 && !ENDED_WELL.includes(flags);
-    if (status >= 500 || isUnanswered) this.#failed += count;
-    if (status >= 400 || status === 0) this.#noteAnswer(status, flags, count);
+    const hasNoResponse = status === 0 && !NORMAL_END_FLAGS.includes(flags);
+    if (status >= 500 || hasNoResponse) this.#failed += count;
+    if (status >= 400 || status === 0) this.#addFailedResponse(status, flags, count);
   }
 
   /** Told as a 403, which a connection has no other word for. */
   denied(count: number): void {
     this.opened += count;
-    this.#noteAnswer(403, "-", count);
+    this.#addFailedResponse(403, "-", count);
   }
 
-  #noteAnswer(status: number, flags: string, count: number): void {
+  #addFailedResponse(status: number, flags: string, count: number): void {
     const key = `${status} ${flags}`;
-    const before = this.#answers.get(key)?.count ?? 0;
-    this.#answers.set(key, { status, flags, count: before + count });
+    const before = this.#failedResponses.get(key)?.count ?? 0;
+    this.#failedResponses.set(key, { status, flags, count: before + count });
   }
 
-  took(grown: Float64Array): void {
+  addLatencies(grown: Float64Array): void {
     const latencies = this.#latencies;
     for (let i = 0; i < latencies.length; i++) {
       latencies[i] = (latencies[i] as number) + (grown[i] as number);
@@ -246,12 +246,12 @@ class Tally {
     for (const [bucket, count] of this.#latencies.entries()) {
       if (count > 0) latencies.push([bucket, count]);
     }
-    const answers = [...this.#answers.values()]
+    const failedResponses = [...this.#failedResponses.values()]
       .sort((a, b) => b.count - a.count)
-      .slice(0, ANSWERS_PER_EDGE_MAX);
+      .slice(0, FAILURES_PER_EDGE_MAX);
     const requests = this.#requests;
     const failed = this.#failed;
-    const counts = { requests, failed, answers, latencies, opened, broken };
+    const counts = { requests, failed, answers: failedResponses, latencies, opened, broken };
     return { ...this.#facts, ...counts, sentBytes, receivedBytes };
   }
 
@@ -259,7 +259,7 @@ class Tally {
     this.#requests = 0;
     this.#failed = 0;
     this.#latencies.fill(0);
-    this.#answers.clear();
+    this.#failedResponses.clear();
     this.opened = 0;
     this.broken = 0;
     this.sentBytes = 0;

@@ -13,7 +13,7 @@ export interface IdleSeriesDeps {
   pause(): Promise<void>;
 }
 
-const SERIES_PER_TURN = 500;
+const SERIES_PER_BATCH = 500;
 
 interface Idle {
   readonly series: SeriesAnnouncement;
@@ -59,7 +59,7 @@ export class IdleSeries {
     const all = new Float64Array(table.memory);
     const idle: Idle[] = [];
     for (const [at, series] of table.series.entries()) {
-      if (at % SERIES_PER_TURN === 0) await this.#deps.pause();
+      if (at % SERIES_PER_BATCH === 0) await this.#deps.pause();
       const { index, labels, type } = series;
       if (type === "gauge" || (labels["reporter"] === undefined && !isOverflow(labels))) continue;
       const cells = all.slice(index, index + cellsOf(series));

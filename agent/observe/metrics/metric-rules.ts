@@ -20,7 +20,7 @@ export class MetricRules {
   /** One for each collector, with the shortest interval that the host or a workload asks for. */
   targets: readonly MetricsTarget[] = [];
 
-  follow({ host, workloads }: Pick<Snapshot, "host" | "workloads">): void {
+  update({ host, workloads }: Pick<Snapshot, "host" | "workloads">): void {
     this.#ofHost = host.telemetry?.metrics ?? ONLY_SCRAPED;
     for (const { name, namespace, labels, telemetry } of workloads) {
       const key = `${namespace}/${taskWorkloadOf(name, labels) ?? name}`;

@@ -198,7 +198,7 @@ export class ConnectionFamily {
   }
 
   /** As Istio counts: `received` from downstream, `sent` to it. */
-  moved(received: number, sent: number): void {
+  addBytes(received: number, sent: number): void {
     if (received > 0) this.#received.add(received);
     if (sent > 0) this.#sent.add(sent);
   }

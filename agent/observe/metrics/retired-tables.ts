@@ -37,29 +37,29 @@ export function sumOf(
   tables: readonly TableView[],
   cellsMax: number = SERIES_TABLE_DEFAULTS.cells,
 ): TableView {
-  const placed = new Map<string, SeriesAnnouncement>();
+  const allocated = new Map<string, SeriesAnnouncement>();
   const cells: number[] = [];
-  const place = (one: SeriesAnnouncement, labels: SeriesLabels): number => {
+  const allocate = (one: SeriesAnnouncement, labels: SeriesLabels): number => {
     const key = `${one.name} ${JSON.stringify(labels)}`;
-    const known = placed.get(key);
+    const known = allocated.get(key);
     if (known !== undefined) return known.index;
     const index = cells.length;
     const isFull = index + cellsOf(one) > cellsMax;
     // Names are few and ours, so what overflows takes no more than its own cells beyond.
-    if (isFull && labels !== OVERFLOW) return place(one, OVERFLOW);
-    placed.set(key, { ...one, index, labels });
+    if (isFull && labels !== OVERFLOW) return allocate(one, OVERFLOW);
+    allocated.set(key, { ...one, index, labels });
     for (let i = 0; i < cellsOf(one); i++) cells.push(0);
     return index;
   };
   for (const { memory, series } of tables) {
     const from = new Float64Array(memory);
     for (const one of series) {
-      const at = place(one, one.labels);
+      const at = allocate(one, one.labels);
       for (let i = 0; i < cellsOf(one); i++)
         cells[at + i] = (cells[at + i] ?? 0) + (from[one.index + i] ?? 0);
     }
   }
   const memory = new SharedArrayBuffer(cells.length * 8);
   new Float64Array(memory).set(cells);
-  return { memory, series: [...placed.values()] };
+  return { memory, series: [...allocated.values()] };
 }

@@ -27,7 +27,7 @@ export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 262_144 };
 export type DroppedSeries = Float64Array;
 
 /** The cells of one series. */
-interface Place {
+interface Allocation {
   /** FREED: its counters must ask for a new place. */
   index: number;
   readonly key: string;
@@ -41,8 +41,8 @@ export const cellsOf = ({ buckets }: Pick<SeriesAnnouncement, "buckets">): numbe
 export class SeriesTable {
   readonly memory: SharedArrayBuffer;
   readonly #cells: Float64Array;
-  readonly #byKey = new Map<string, Place>();
-  readonly #byIndex = new Map<number, Place>();
+  readonly #byKey = new Map<string, Allocation>();
+  readonly #byIndex = new Map<number, Allocation>();
   /** Indexes of freed series, by their number of cells. */
   readonly #freed = new Map<number, number[]>();
   readonly #announce: (series: SeriesAnnouncement) => void;
@@ -56,17 +56,17 @@ export class SeriesTable {
 
   /** Registers the series, or finds it again. Not for the hot path: keep the returned object. */
   counter(name: string, labels: SeriesLabels = {}): Counter {
-    return new Counter(this.#cells, () => this.#place(name, "counter", labels, undefined));
+    return new Counter(this.#cells, () => this.#register(name, "counter", labels, undefined));
   }
 
   gauge(name: string, labels: SeriesLabels = {}): Gauge {
-    return new Gauge(this.#cells, this.#place(name, "gauge", labels, undefined).index);
+    return new Gauge(this.#cells, this.#register(name, "gauge", labels, undefined).index);
   }
 
   histogram(name: string, labels: SeriesLabels, buckets: readonly number[]): Histogram {
     return new Histogram(
       this.#cells,
-      () => this.#place(name, "histogram", labels, buckets),
+      () => this.#register(name, "histogram", labels, buckets),
       buckets,
     );
   }
@@ -76,7 +76,7 @@ export class SeriesTable {
     { name, type, labels, buckets }: Omit<SeriesAnnouncement, "index">,
     by: readonly number[],
   ): void {
-    const { index } = this.#place(name, type, labels, buckets);
+    const { index } = this.#register(name, type, labels, buckets);
     for (const [at, amount] of by.entries())
       this.#cells[index + at] = (this.#cells[index + at] as number) + amount;
   }
@@ -85,58 +85,58 @@ export class SeriesTable {
   free(dropped: DroppedSeries): void {
     for (let at = 0; at < dropped.length; ) {
       const index = dropped[at++] as number;
-      const place = this.#byIndex.get(index);
-      assert(place !== undefined, "the reader drops an announced series once");
-      const size = cellsOf(place.series);
+      const allocation = this.#byIndex.get(index);
+      assert(allocation !== undefined, "the reader drops an announced series once");
+      const size = cellsOf(allocation.series);
       const cells = this.#cells.subarray(index, index + size);
       const unseen = Array.from(cells, (cell) => cell - (dropped[at++] as number));
       cells.fill(0);
-      place.index = FREED;
+      allocation.index = FREED;
       this.#byIndex.delete(index);
-      this.#byKey.delete(place.key);
+      this.#byKey.delete(allocation.key);
       const freed = this.#freed.get(size) ?? [];
       this.#freed.set(size, freed);
       freed.push(index);
-      if (unseen.some((amount) => amount !== 0)) this.add(place.series, unseen);
+      if (unseen.some((amount) => amount !== 0)) this.add(allocation.series, unseen);
     }
   }
 
-  #place(
+  #register(
     name: string,
     type: SeriesType,
     labels: SeriesLabels,
     buckets: readonly number[] | undefined,
-  ): Place {
+  ): Allocation {
     const key = `${name} ${JSON.stringify(labels)}`;
     const known = this.#byKey.get(key);
     if (known !== undefined) return known;
     const isLastResort = isOverflow(labels) && labels["reporter"] === undefined;
-    const room = isLastResort ? this.#cells.length : this.#roomFor(labels);
-    const found = this.#allocate(cellsOf({ buckets }), room);
+    const limit = isLastResort ? this.#cells.length : this.#limitFor(labels);
+    const found = this.#allocate(cellsOf({ buckets }), limit);
     if (found === undefined && !isLastResort)
-      return this.#place(name, type, overflowOf(labels), buckets);
+      return this.#register(name, type, overflowOf(labels), buckets);
     const index = found ?? this.#cells.length; // past the end: typed arrays ignore such writes
-    const place = { index, key, series: { index, name, type, labels, buckets } };
-    if (found === undefined) return place;
-    this.#byKey.set(key, place);
-    this.#byIndex.set(index, place);
-    this.#announce(place.series);
-    return place;
+    const allocation = { index, key, series: { index, name, type, labels, buckets } };
+    if (found === undefined) return allocation;
+    this.#byKey.set(key, allocation);
+    this.#byIndex.set(index, allocation);
+    this.#announce(allocation.series);
+    return allocation;
   }
 
   /** Undefined: the first `room` cells have no space for it. */
-  #allocate(size: number, room: number): number | undefined {
+  #allocate(size: number, limit: number): number | undefined {
     const freed = this.#freed.get(size) ?? [];
-    const at = freed.findLastIndex((index) => index + size <= room);
+    const at = freed.findLastIndex((index) => index + size <= limit);
     if (at >= 0) return freed.splice(at, 1)[0];
-    if (this.#used + size > room) return undefined;
+    if (this.#used + size > limit) return undefined;
     this.#used += size;
     return this.#used - size;
   }
 
-  #roomFor(labels: SeriesLabels): number {
-    const room = this.#cells.length - OVERFLOW_CELLS;
-    return isDetailed(labels) ? room * DETAILED_SHARE : room;
+  #limitFor(labels: SeriesLabels): number {
+    const limit = this.#cells.length - OVERFLOW_CELLS;
+    return isDetailed(labels) ? limit * DETAILED_SHARE : limit;
   }
 }
 
@@ -163,18 +163,18 @@ const KEPT_IN_OVERFLOW =
 
 export class Counter {
   readonly #cells: Float64Array;
-  readonly #find: () => Place;
-  #place: Place;
+  readonly #find: () => Allocation;
+  #allocation: Allocation;
 
-  constructor(cells: Float64Array, find: () => Place) {
+  constructor(cells: Float64Array, find: () => Allocation) {
     this.#cells = cells;
     this.#find = find;
-    this.#place = find();
+    this.#allocation = find();
   }
 
   add(amount = 1): void {
-    if (this.#place.index === FREED) this.#place = this.#find();
-    const { index } = this.#place;
+    if (this.#allocation.index === FREED) this.#allocation = this.#find();
+    const { index } = this.#allocation;
     this.#cells[index] = (this.#cells[index] as number) + amount;
   }
 }
@@ -198,20 +198,20 @@ export class Gauge {
 
 export class Histogram {
   readonly #cells: Float64Array;
-  readonly #find: () => Place;
-  #place: Place;
+  readonly #find: () => Allocation;
+  #allocation: Allocation;
   readonly #buckets: readonly number[];
 
-  constructor(cells: Float64Array, find: () => Place, buckets: readonly number[]) {
+  constructor(cells: Float64Array, find: () => Allocation, buckets: readonly number[]) {
     this.#cells = cells;
     this.#find = find;
-    this.#place = find();
+    this.#allocation = find();
     this.#buckets = buckets;
   }
 
   observe(value: number): void {
-    if (this.#place.index === FREED) this.#place = this.#find();
-    const { index } = this.#place;
+    if (this.#allocation.index === FREED) this.#allocation = this.#find();
+    const { index } = this.#allocation;
     const buckets = this.#buckets;
     let i = 0;
     while (i < buckets.length && value > (buckets[i] as number)) i++;

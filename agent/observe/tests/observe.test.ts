@@ -53,16 +53,16 @@ describe("metrics", () => {
 });
 
 test("what a peer wrote steers no terminal that shows a log", () => {
-  const said = { user_agent: "x\u009b2J\u007f\u202ey" };
+  const fields = { user_agent: "x\u009b2J\u007f\u202ey" };
   const written: string[] = [];
   const write = (text: string): void => void written.push(text);
   const log = new AccessLog({ mode: "on", batchCharsMax: 1000 }, { write });
-  log.add(said);
+  log.add(fields);
   log.flush();
-  new LineLog("info", { write, wallMs: () => 0 }).info("said", said);
+  new LineLog("info", { write, wallMs: () => 0 }).info("said", fields);
   for (const line of written) {
     expect(line).toMatch(/^[ -~]+\n$/);
-    expect(JSON.parse(line)).toMatchObject(said);
+    expect(JSON.parse(line)).toMatchObject(fields);
   }
   expect(written).toHaveLength(2);
 });

@@ -59,7 +59,7 @@ export async function removeDrafts(directory: string): Promise<void> {
 }
 
 /** Undefined when there is no such file. Throws when it is larger than `bytesMax` or cannot be read. */
-export async function readIfThere(path: string, bytesMax: number): Promise<string | undefined> {
+export async function readIfExists(path: string, bytesMax: number): Promise<string | undefined> {
   try {
     const { size } = await stat(path);
     if (size > bytesMax)

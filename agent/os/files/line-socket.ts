@@ -58,8 +58,8 @@ export function socketsIn(directory: string): readonly string[] {
 
 function channelOf<In, Out>(socket: Socket, events: () => LineEvents<In>): LineChannel<Out> {
   let isClosed = false;
-  let begun = "";
-  const take = (line: string): void => {
+  let partialLine = "";
+  const onLine = (line: string): void => {
     let message: In;
     try {
       message = JSON.parse(line);
@@ -71,10 +71,10 @@ function channelOf<In, Out>(socket: Socket, events: () => LineEvents<In>): LineC
   };
   socket.setEncoding("utf8").on("data", (text: string) => {
     const lines = text.split("\n");
-    lines[0] = begun + lines[0];
-    begun = lines.pop() ?? "";
-    if (begun.length > LINE_CHARS_MAX) socket.destroy();
-    for (const line of lines) if (!isClosed && !socket.destroyed) take(line);
+    lines[0] = partialLine + lines[0];
+    partialLine = lines.pop() ?? "";
+    if (partialLine.length > LINE_CHARS_MAX) socket.destroy();
+    for (const line of lines) if (!isClosed && !socket.destroyed) onLine(line);
   });
   socket.on("error", () => socket.destroy());
   socket.on("close", () => {

@@ -17,13 +17,13 @@ const MODE = 0o640;
 const LINE_FEED = 10;
 
 /** All files take turns. A frozen disk then blocks one thread of the runtime's pool, which keys and snapshots need too. */
-let turn: Promise<unknown> = Promise.resolve();
+let lastWrite: Promise<unknown> = Promise.resolve();
 
 export function logFile(config: LogFileConfig): LineWriter {
   return {
     write(lines) {
-      const written = turn.then(() => append(config, Buffer.from(lines)));
-      turn = Promise.allSettled([written]);
+      const written = lastWrite.then(() => append(config, Buffer.from(lines)));
+      lastWrite = Promise.allSettled([written]);
       return written;
     },
   };
@@ -54,8 +54,8 @@ async function fill(
   if (!stats.isFile() || stats.nlink > 1)
     throw new Error(`${path} is a link, or no regular file: remove it`);
   if (size === 0 && stats.uid === process.getuid?.()) await file.chmod(MODE); // the unit's umask is 0077
-  const room = maxBytes === 0 ? bytes.length : Math.max(0, maxBytes - size);
-  const fitting = bytes.subarray(0, room).lastIndexOf(LINE_FEED) + 1;
+  const capacity = maxBytes === 0 ? bytes.length : Math.max(0, maxBytes - size);
+  const fitting = bytes.subarray(0, capacity).lastIndexOf(LINE_FEED) + 1;
   const length = fitting === 0 && size === 0 ? bytes.length : fitting;
   try {
     await file.appendFile(bytes.subarray(0, length));

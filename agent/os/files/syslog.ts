@@ -40,7 +40,7 @@ type Server = { readonly host: string; readonly port: number };
 function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): LineWriter {
   let socket: Socket | undefined;
   /** Resolves with `done`. A failure ends the connection, so half a message is never continued. */
-  const within = (of: Socket, begin: (done: (cause?: Error | null) => void) => void) =>
+  const withTimeout = (of: Socket, begin: (done: (cause?: Error | null) => void) => void) =>
     new Promise<void>((resolve, reject) => {
       const done = (cause?: Error | null): void => {
         clearTimeout(timer);
@@ -64,11 +64,11 @@ function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): Lin
         .on("error", () => made.destroy())
         .on("end", () => made.destroy())
         .resume();
-      return within(made, (done) => made.once("connect", () => done()));
+      return withTimeout(made, (done) => made.once("connect", () => done()));
     },
     write(lines) {
       const frames = messagesOf(lines).map((one) => `${Buffer.byteLength(one)} ${one}`);
-      return socket && within(socket, (done) => socket?.write(frames.join(""), done));
+      return socket && withTimeout(socket, (done) => socket?.write(frames.join(""), done));
     },
     close: () => void socket?.destroy(),
   };

@@ -15,11 +15,11 @@ test("a bridge is a container runtime's unless a port of it leads to other machi
     bridge: string,
     more: string[] = [],
     type = "",
-    far = "7",
+    iflink = "7",
   ): void => {
     make(name);
     make(`${name}/uevent`, `${type}INTERFACE=${name}\n`);
-    make(`${name}/iflink`, `${far}\n`);
+    make(`${name}/iflink`, `${iflink}\n`);
     for (const file of more) make(`${name}/${file}`);
     make(`${bridge}/bridge`);
     make(`${bridge}/brif/${name}`);

@@ -17,7 +17,7 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
     (name) =>
       NAMEABLE.test(name) &&
       existsSync(`${root}/${name}/bridge`) &&
-      list(`${root}/${name}/brif`).every((port) => isCable(`${root}/${port}`)),
+      list(`${root}/${name}/brif`).every((port) => isVeth(`${root}/${port}`)),
   );
   if (names.length === 0) return [];
   const all = networkInterfaces();
@@ -27,7 +27,7 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
 }
 
 /** The kernel shows a virtual cable by what others have and it lacks: hardware, a device below it, a type of its own, a far end outside of this machine. */
-function isCable(port: string): boolean {
+function isVeth(port: string): boolean {
   const files = list(port);
   if (files.some((file) => ["device", "tun_flags"].includes(file) || file.startsWith("lower_")))
     return false;

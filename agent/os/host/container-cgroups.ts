@@ -24,8 +24,10 @@ export class ContainerCgroups {
 
   /** A container that is missing from `reported` keeps its entry, because a runtime that restarts reports nothing for a while. */
   update(reported: readonly (readonly [name: string, path: string])[]): void {
-    const taken = new Set(reported.map(([, path]) => path));
-    const kept = [...this.#known].filter(([, path]) => !taken.has(path) && this.#exists(path));
+    const reportedPaths = new Set(reported.map(([, path]) => path));
+    const kept = [...this.#known].filter(
+      ([, path]) => !reportedPaths.has(path) && this.#exists(path),
+    );
     const before = textOf(this.#known);
     this.#paths = new Map([...kept, ...reported].filter(([, path]) => isCgroupPath(path)));
     const text = textOf(this.#paths);

@@ -5,16 +5,16 @@ import { readLines } from "../files/lines.ts";
 const LINE_MAX = 2 * 1_048_576;
 
 export interface ContainerEvents {
-  onTold(told: ContainersLine): void;
+  onReport(report: ContainersLine): void;
   /** Last event. `code`: why it could not connect; undefined: the other end ended. */
   onEnd(code: string | undefined): void;
 }
 
-export function followContainers(path: string, events: ContainerEvents): { close(): void } {
+export function watchContainers(path: string, events: ContainerEvents): { close(): void } {
   const { connect } = process.getBuiltinModule("node:net"); // not before traffic flows
   const socket = connect({ path });
   let code: string | undefined;
-  readLines(socket, LINE_MAX, (line) => events.onTold(JSON.parse(line) as ContainersLine));
+  readLines(socket, LINE_MAX, (line) => events.onReport(JSON.parse(line) as ContainersLine));
   socket.on("error", (error: NodeJS.ErrnoException) => {
     code = error.code;
     socket.destroy();

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { cgroupOf, tellContainers } from "./container-runtimes.ts";
+import { cgroupOf, reportContainers } from "./container-runtimes.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-runtime-"));
 const made: FakeRuntime[] = [];
@@ -13,7 +13,7 @@ afterEach(async () => {
 });
 afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
-interface Told {
+interface FakeContainer {
   readonly name: string;
   readonly address: string;
   /** The answer comes when this does. */
@@ -22,12 +22,12 @@ interface Told {
 
 class FakeRuntime {
   readonly socket: string;
-  readonly containers = new Map<string, Told>();
+  readonly containers = new Map<string, FakeContainer>();
   readonly #listeners = new Set<Socket>();
   readonly #open = new Set<Socket>();
   #server: Server | undefined;
   /** Connections. */
-  asked = 0;
+  connections = 0;
 
   constructor(name: string) {
     this.socket = join(directory, name);
@@ -36,36 +36,36 @@ class FakeRuntime {
 
   start(): Promise<void> {
     const server = createServer((socket) => {
-      this.asked++;
+      this.connections++;
       this.#open.add(socket);
       socket.on("error", () => {});
-      socket.on("data", (bytes) => void this.#answer(socket, String(bytes).split(" ")[1] ?? ""));
+      socket.on("data", (bytes) => void this.#respond(socket, String(bytes).split(" ")[1] ?? ""));
     });
     this.#server = server;
     return new Promise((resolve) => server.listen(this.socket, () => resolve()));
   }
 
-  async #answer(socket: Socket, target: string): Promise<void> {
+  async #respond(socket: Socket, target: string): Promise<void> {
     // As podman: not a byte before the first event.
     if (target.startsWith("/events")) this.#listeners.add(socket);
     else if (target === "/containers/json")
-      say(
+      sendJson(
         socket,
         [...this.containers.keys()].map((Id) => ({ Id, NetworkSettings: { Networks: null } })),
       );
     else {
-      const told = this.containers.get(target.split("/")[2] ?? "");
-      await told?.after;
-      if (told === undefined) socket.end("HTTP/1.0 404 Not Found\r\n\r\n{}");
+      const container = this.containers.get(target.split("/")[2] ?? "");
+      await container?.after;
+      if (container === undefined) socket.end("HTTP/1.0 404 Not Found\r\n\r\n{}");
       else
-        say(socket, {
-          Name: `/${told.name}`,
-          NetworkSettings: { IPAddress: "", Networks: { one: { IPAddress: told.address } } },
+        sendJson(socket, {
+          Name: `/${container.name}`,
+          NetworkSettings: { IPAddress: "", Networks: { one: { IPAddress: container.address } } },
         });
     }
   }
 
-  tell(Action: string, ID: string, Type = "container"): void {
+  emit(Action: string, ID: string, Type = "container"): void {
     const event = JSON.stringify({ Type, Action, Actor: { ID, Attributes: { container: ID } } });
     for (const socket of this.#listeners) socket.write(`HTTP/1.0 200 OK\r\n\r\n${event}\n`);
   }
@@ -77,19 +77,19 @@ class FakeRuntime {
   }
 }
 
-const say = (socket: Socket, value: unknown): void =>
+const sendJson = (socket: Socket, value: unknown): void =>
   void socket.end(`HTTP/1.0 200 OK\r\n\r\n${JSON.stringify(value)}`);
 
 /** What is told. */
-async function follow(...places: readonly FakeRuntime[]) {
+async function watch(...runtimes: readonly FakeRuntime[]) {
   const lines: string[] = [];
   let wake: (() => void) | undefined;
-  await tellContainers(
+  await reportContainers(
     (line) => {
       lines.push(line);
       wake?.();
     },
-    places.map(({ socket }, i) => ({ name: `runtime ${i}`, socket })),
+    runtimes.map(({ socket }, i) => ({ name: `runtime ${i}`, socket })),
   );
   return {
     lines,
@@ -110,41 +110,41 @@ test("containers are told when they start, and forgotten when they end", async (
   docker.containers.set("2", { name: "no\u001bname", address: "fd00::2" });
   docker.containers.set("3", { name: "hostnet", address: "" });
   await docker.start();
-  const told = await follow(docker, new FakeRuntime("absent"));
+  const watcher = await watch(docker, new FakeRuntime("absent"));
   const [jobs, nameless] = [
     ["jobs", "172.17.0.2"],
     ["", "fd00::2"],
   ];
-  await told.until(2);
-  expect(told.last()).toEqual({ runtimes: ["runtime 0"], containers: [jobs, nameless] });
+  await watcher.until(2);
+  expect(watcher.last()).toEqual({ runtimes: ["runtime 0"], containers: [jobs, nameless] });
 
-  docker.tell("die", "1");
-  await told.until(1);
-  expect(told.last().containers).toEqual([nameless]);
+  docker.emit("die", "1");
+  await watcher.until(1);
+  expect(watcher.last().containers).toEqual([nameless]);
 
   docker.containers.set("4", { name: "other", address: "172.17.0.2" });
-  docker.tell("exec_create: true", "2");
-  docker.tell("connect", "4", "network");
-  await told.until(2);
-  expect(told.last().containers).toEqual([nameless, ["other", "172.17.0.2"]]);
+  docker.emit("exec_create: true", "2");
+  docker.emit("connect", "4", "network");
+  await watcher.until(2);
+  expect(watcher.last().containers).toEqual([nameless, ["other", "172.17.0.2"]]);
 });
 
 test("an answer that is older than a container's end counts for nothing", async () => {
   const docker = new FakeRuntime("docker");
-  const answer = Promise.withResolvers<void>();
+  const response = Promise.withResolvers<void>();
   docker.containers.set("0", { name: "first", address: "172.17.0.9" });
   await docker.start();
-  const told = await follow(docker);
-  await told.until(1);
-  docker.containers.set("1", { name: "jobs", address: "172.17.0.2", after: answer.promise });
+  const watcher = await watch(docker);
+  await watcher.until(1);
+  docker.containers.set("1", { name: "jobs", address: "172.17.0.2", after: response.promise });
   docker.containers.set("2", { name: "other", address: "172.17.0.2" });
-  docker.tell("start", "1");
-  docker.tell("die", "1");
-  answer.resolve();
-  docker.tell("start", "2");
-  await told.until(2);
-  expect(told.lines.some((line) => line.includes("jobs"))).toBe(false);
-  expect(told.last().containers).toEqual([
+  docker.emit("start", "1");
+  docker.emit("die", "1");
+  response.resolve();
+  docker.emit("start", "2");
+  await watcher.until(2);
+  expect(watcher.lines.some((line) => line.includes("jobs"))).toBe(false);
+  expect(watcher.last().containers).toEqual([
     ["first", "172.17.0.9"],
     ["other", "172.17.0.2"],
   ]);
@@ -154,24 +154,24 @@ test("a runtime that does not run is not started by a question", async () => {
   const docker = new FakeRuntime("docker");
   await docker.start();
   const activation = { unit: directory, pidFile: join(directory, "pid") };
-  const place = { name: "Docker", socket: docker.socket, activation };
+  const runtime = { name: "Docker", socket: docker.socket, activation };
   const lines: string[] = [];
-  await tellContainers((line) => lines.push(line), [place]);
-  expect([lines, docker.asked]).toEqual([['{"runtimes":[],"containers":[]}'], 0]);
+  await reportContainers((line) => lines.push(line), [runtime]);
+  expect([lines, docker.connections]).toEqual([['{"runtimes":[],"containers":[]}'], 0]);
 });
 
 test("a runtime that ends takes its containers with it, and is asked again", async () => {
   const docker = new FakeRuntime("docker");
   docker.containers.set("1", { name: "jobs", address: "172.17.0.2" });
   await docker.start();
-  const told = await follow(docker);
-  await told.until(1);
+  const watcher = await watch(docker);
+  await watcher.until(1);
   await docker.stop();
-  await told.until(0);
-  expect(told.last()).toEqual({ runtimes: [], containers: [] });
+  await watcher.until(0);
+  expect(watcher.last()).toEqual({ runtimes: [], containers: [] });
   await docker.start();
-  await told.until(1);
-  expect(told.last().containers).toEqual([["jobs", "172.17.0.2"]]);
+  await watcher.until(1);
+  expect(watcher.last().containers).toEqual([["jobs", "172.17.0.2"]]);
 });
 
 test("a container's cgroup is the one with its id, never a shared one or another container's", () => {

@@ -8,13 +8,13 @@ import { type ContainersLine, isContainerName } from "../../base/net/containers-
 import { ipFamily } from "../../base/net/ip-text.ts";
 import { readLines } from "../files/lines.ts";
 
-interface RuntimePlace {
+interface RuntimeEndpoint {
   readonly name: string;
   readonly socket: string;
   /** Where this unit is, systemd starts the runtime for whoever connects. Without the other file it does not run, and is left alone. */
   readonly activation?: { readonly unit: string; readonly pidFile: string };
 }
-const RUNTIMES: readonly RuntimePlace[] = [
+const RUNTIMES: readonly RuntimeEndpoint[] = [
   {
     name: "Docker",
     socket: "/run/docker.sock",
@@ -26,10 +26,10 @@ const RUNTIMES: readonly RuntimePlace[] = [
 /** Doubled while a runtime fails: systemd gives a socket up whose service fails 5 times in 10 s. */
 const RETRY_MS = 1_000;
 const RETRY_MAX_MS = 16_000;
-const ANSWER_MAX = 64 * 1_048_576;
+const RESPONSE_BYTES_MAX = 64 * 1_048_576;
 const EVENT_MAX = 1_048_576;
 /** Asked about at a time. */
-const LOOKS_MAX = 8;
+const INSPECTS_MAX = 8;
 const CONTAINERS_MAX = 4_096;
 /** Of containers without an address. With CONTAINERS_MAX it keeps a line within what the agent reads. */
 const CGROUPS_MAX = 1_024;
@@ -46,27 +46,27 @@ interface Container {
 }
 
 /** Calls `tell` with a line at the start, and after each change. */
-export async function tellContainers(
-  tell: (line: string) => void,
-  places: readonly RuntimePlace[] = RUNTIMES,
+export async function reportContainers(
+  emit: (line: string) => void,
+  endpoints: readonly RuntimeEndpoint[] = RUNTIMES,
 ): Promise<void> {
-  let told = "";
+  let lastLine = "";
   let timer: ReturnType<typeof setTimeout> | undefined;
   const write = (): void => {
     timer = undefined;
     const line = lineOf(runtimes);
-    if (line !== told) tell(line);
-    told = line;
+    if (line !== lastLine) emit(line);
+    lastLine = line;
   };
   let hasBegun = false;
-  const runtimes = places.map(
-    (place) =>
-      new Runtime(place, () => {
+  const runtimes = endpoints.map(
+    (endpoint) =>
+      new Runtime(endpoint, () => {
         // Many may end or start at once.
         if (hasBegun) timer ??= setTimeout(write, 1);
       }),
   );
-  await Promise.all(runtimes.map((runtime) => runtime.follow()));
+  await Promise.all(runtimes.map((runtime) => runtime.watch()));
   hasBegun = true;
   write();
 }
@@ -82,30 +82,30 @@ function lineOf(runtimes: readonly Runtime[]): string {
   const containers = all
     .flatMap(({ name, addresses }) => addresses.map((address) => [name, address] as const))
     .slice(0, CONTAINERS_MAX);
-  const line: ContainersLine = { runtimes: live.map(({ place }) => place.name), containers };
+  const line: ContainersLine = { runtimes: live.map(({ endpoint }) => endpoint.name), containers };
   return JSON.stringify(cgroups.length === 0 ? line : { ...line, cgroups });
 }
 
 class Runtime {
-  readonly place: RuntimePlace;
+  readonly endpoint: RuntimeEndpoint;
   readonly containers = new Map<string, Container>();
   /** It runs, and tells of its containers as soon as it can. */
   isLive = false;
-  #isLookingAtAll = false;
+  #isInspectingAll = false;
   #retryMs = RETRY_MS;
   readonly #onChange: () => void;
   /** The last question about each container: what happens to it meanwhile makes the answer void. */
-  readonly #asked = new Map<string, object>();
+  readonly #pending = new Map<string, object>();
 
-  constructor(place: RuntimePlace, onChange: () => void) {
-    this.place = place;
+  constructor(endpoint: RuntimeEndpoint, onChange: () => void) {
+    this.endpoint = endpoint;
     this.#onChange = onChange;
   }
 
   /** Resolves when it is known whether it runs. */
-  follow(): Promise<void> {
-    const { activation } = this.place;
-    const again = (afterMs: number): void => void setTimeout(() => void this.follow(), afterMs);
+  watch(): Promise<void> {
+    const { activation } = this.endpoint;
+    const again = (afterMs: number): void => void setTimeout(() => void this.watch(), afterMs);
     if (activation && existsSync(activation.unit) && !existsSync(activation.pidFile)) {
       again(RETRY_MS);
       return Promise.resolve();
@@ -113,19 +113,19 @@ class Runtime {
     return new Promise((resolve) => {
       // From a second ago: podman begins to listen some time after it was asked.
       const target = `/events?since=${Math.floor(Date.now() / 1_000) - 1}`;
-      const events = request(this.place.socket, target);
-      readLines(events, EVENT_MAX, (line) => this.#hear(line));
+      const events = request(this.endpoint.socket, target);
+      readLines(events, EVENT_MAX, (line) => this.#onEventLine(line));
       events.once("connect", () => {
         this.isLive = true;
         this.#onChange();
-        this.#lookAtAll().catch(() => events.destroy());
+        this.#inspectAll().catch(() => events.destroy());
         resolve();
       });
       events.once("close", () => {
         // Before it answers again, it may have given their addresses to others.
         this.isLive = false;
         this.containers.clear();
-        this.#asked.clear();
+        this.#pending.clear();
         this.#onChange();
         again(this.#retryMs);
         this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MAX_MS);
@@ -134,42 +134,46 @@ class Runtime {
     });
   }
 
-  async #lookAtAll(): Promise<void> {
-    const listed = (await ask(this.place.socket, "/containers/json")) as readonly { Id: string }[];
+  async #inspectAll(): Promise<void> {
+    const listed = (await getJson(this.endpoint.socket, "/containers/json")) as readonly {
+      Id: string;
+    }[];
     const ids = listed.map(({ Id }) => Id);
     this.#retryMs = RETRY_MS;
-    this.#isLookingAtAll = true;
-    for (let i = 0; i < ids.length; i += LOOKS_MAX)
-      await Promise.all(ids.slice(i, i + LOOKS_MAX).map((id) => this.#look(id)));
-    this.#isLookingAtAll = false;
+    this.#isInspectingAll = true;
+    for (let i = 0; i < ids.length; i += INSPECTS_MAX)
+      await Promise.all(ids.slice(i, i + INSPECTS_MAX).map((id) => this.#inspect(id)));
+    this.#isInspectingAll = false;
     this.#onChange();
   }
 
   /** Lines of the answer's head are no JSON. */
-  #hear(line: string): void {
+  #onEventLine(line: string): void {
     if (!line.startsWith("{")) return;
     const { Type, Action = "", Actor } = JSON.parse(line) as RuntimeEvent;
     const id = Type === "network" ? Actor?.Attributes?.["container"] : Actor?.ID;
     if (id === undefined || (Type !== "network" && Type !== "container")) return;
     if (ENDS.has(Action)) {
-      this.#asked.delete(id);
+      this.#pending.delete(id);
       this.containers.delete(id);
       this.#onChange();
-    } else if (CHANGES.has(Action)) void this.#look(id);
+    } else if (CHANGES.has(Action)) void this.#inspect(id);
   }
 
   /** Docker answers for a container that is being started once it runs. */
-  async #look(id: string): Promise<void> {
-    const question = {};
-    this.#asked.set(id, question);
-    const told = await ask(this.place.socket, `/containers/${id}/json`).catch(() => undefined);
-    if (this.#asked.get(id) !== question) return;
-    this.#asked.delete(id);
-    const container = containerOf(told as ToldContainer | undefined);
+  async #inspect(id: string): Promise<void> {
+    const token = {};
+    this.#pending.set(id, token);
+    const response = await getJson(this.endpoint.socket, `/containers/${id}/json`).catch(
+      () => undefined,
+    );
+    if (this.#pending.get(id) !== token) return;
+    this.#pending.delete(id);
+    const container = containerOf(response as InspectedContainer | undefined);
     if (container.addresses.length === 0 && container.cgroup === undefined)
       this.containers.delete(id);
     else this.containers.set(id, container);
-    if (!this.#isLookingAtAll) this.#onChange();
+    if (!this.#isInspectingAll) this.#onChange();
   }
 }
 
@@ -179,16 +183,16 @@ interface RuntimeEvent {
   readonly Actor?: { readonly ID?: string; readonly Attributes?: Readonly<Record<string, string>> };
 }
 
-interface ToldAddresses {
+interface InspectedAddresses {
   readonly IPAddress?: string;
   readonly GlobalIPv6Address?: string;
 }
-interface ToldContainer {
+interface InspectedContainer {
   readonly Id?: string;
   readonly Name?: string;
   readonly State?: { readonly Pid?: number };
-  readonly NetworkSettings?: ToldAddresses & {
-    readonly Networks?: Readonly<Record<string, ToldAddresses | null>> | null;
+  readonly NetworkSettings?: InspectedAddresses & {
+    readonly Networks?: Readonly<Record<string, InspectedAddresses | null>> | null;
   };
 }
 
@@ -198,10 +202,10 @@ function containerOf({
   Name = "",
   State,
   NetworkSettings = {},
-}: ToldContainer = {}): Container {
+}: InspectedContainer = {}): Container {
   const name = Name.replace(/^\//, "");
-  const told = [NetworkSettings, ...Object.values(NetworkSettings.Networks ?? {})];
-  const texts = told.flatMap((one) => [one?.IPAddress ?? "", one?.GlobalIPv6Address ?? ""]);
+  const networks = [NetworkSettings, ...Object.values(NetworkSettings.Networks ?? {})];
+  const texts = networks.flatMap((one) => [one?.IPAddress ?? "", one?.GlobalIPv6Address ?? ""]);
   const addresses = [...new Set(texts)].filter((address) => ipFamily(address) !== 0);
   return {
     name: isContainerName(name) ? name : "",
@@ -235,7 +239,7 @@ function request(path: string, target: string): Socket {
   return socket;
 }
 
-function ask(path: string, target: string): Promise<unknown> {
+function getJson(path: string, target: string): Promise<unknown> {
   return new Promise((resolve, reject) => {
     const socket = request(path, target);
     const pieces: Buffer[] = [];
@@ -243,7 +247,7 @@ function ask(path: string, target: string): Promise<unknown> {
     socket.on("data", (piece: Buffer) => {
       pieces.push(piece);
       bytes += piece.length;
-      if (bytes > ANSWER_MAX) socket.destroy();
+      if (bytes > RESPONSE_BYTES_MAX) socket.destroy();
     });
     socket.once("close", () => {
       const text = Buffer.concat(pieces).toString();

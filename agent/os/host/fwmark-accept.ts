@@ -17,7 +17,7 @@ const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
 done`;
 
 /** Undefined: apps see them. Units may not write there, so \`meshctl join\` leaves a file in /etc/sysctl.d. */
-export async function showCallers(runner: Runner): Promise<string | undefined> {
+export async function enableSourcePreservation(runner: Runner): Promise<string | undefined> {
   const { stdout } = await runner.run(["sh", "-c", SET]);
   const off = CALLER_SYSCTLS.filter((one) => stdout.includes(pathOf(one)));
   return off.length === 0

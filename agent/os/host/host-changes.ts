@@ -104,7 +104,7 @@ export class HostChanges implements Watcher {
     if (this.#isClosed) return;
     this.#isGathering = false;
     this.#reportedMs = this.#loop.nowMs();
-    for (const fd of this.#descriptors) this.#empty(fd);
+    for (const fd of this.#descriptors) this.#drain(fd);
     this.#watchFiles();
     for (const fd of this.#descriptors) {
       this.#loop.unwatch(fd);
@@ -113,7 +113,7 @@ export class HostChanges implements Watcher {
     this.#report();
   }
 
-  #empty(fd: number): void {
+  #drain(fd: number): void {
     const { libc } = this.#loop;
     const at = this.#loop.at(SCRATCH_AT);
     while (libc.read(fd, at, READ_BYTES) > 0 || this.#loop.errno() === ENOBUFS);

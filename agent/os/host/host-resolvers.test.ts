@@ -37,8 +37,8 @@ test("servers of systemd-resolved matter where programs ask it, by DNS or withou
     resolvConf: "nameserver 127.0.0.53\nsearch .\n",
     ofResolved: "nameserver 10.0.0.1\nnameserver fe80::1%2\nsearch corp.example\n",
   };
-  const asked = read({ ...files, nsswitch: "hosts: files resolve [!UNAVAIL=return] dns\n" });
-  expect(asked).toMatchObject({ ofResolved: ["10.0.0.1"], searchDomains: ["corp.example"] });
+  const viaNss = read({ ...files, nsswitch: "hosts: files resolve [!UNAVAIL=return] dns\n" });
+  expect(viaNss).toMatchObject({ ofResolved: ["10.0.0.1"], searchDomains: ["corp.example"] });
   const nsswitch = "hosts: files dns\n";
   expect(read({ ...files, nsswitch }).ofResolved).toEqual(["10.0.0.1"]);
   const resolvConf = "nameserver 10.0.0.2\n";

@@ -32,8 +32,8 @@ const STUBS = ["127.0.0.53", "127.0.0.54"];
 export function readHostResolvers(files = FILES): HostResolvers {
   const text = textOf(files.resolvConf);
   const listed = serversIn(text).slice(0, 3);
-  const isAsked = asksResolved(files) || listed.some((one) => STUBS.includes(one));
-  const behind = isAsked ? textOf(files.ofResolved) : "";
+  const isResolvedUsed = usesNssResolve(files) || listed.some((one) => STUBS.includes(one));
+  const behind = isResolvedUsed ? textOf(files.ofResolved) : "";
   return {
     listed,
     // Link-local ones with a zone cannot be matched by the redirect.
@@ -44,7 +44,7 @@ export function readHostResolvers(files = FILES): HostResolvers {
   };
 }
 
-const asksResolved = ({ nsswitch }: ResolverFiles): boolean =>
+const usesNssResolve = ({ nsswitch }: ResolverFiles): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(textOf(nsswitch));
 
 function textOf(path: string): string {

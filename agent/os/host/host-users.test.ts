@@ -7,15 +7,15 @@ import { HostUsers, knownUidOf } from "./host-users.ts";
 /** A directory server that knows `alice`, and a clock. */
 function world() {
   const directory = new Map([["alice", 70_001]]);
-  const asked: string[] = [];
-  const host = { nowMs: 0, directory, asked };
+  const lookups: string[] = [];
+  const host = { nowMs: 0, directory, lookups };
   const users = new HostUsers({
     nowMs: () => host.nowMs,
     uidOf: (user) => (user === "postgres" ? 105 : undefined),
     runner: {
       run: async (argv) => {
         const name = argv.at(-1) ?? "";
-        asked.push(name);
+        lookups.push(name);
         const uid = directory.get(name);
         const stdout = uid === undefined ? "" : `${name}:*:${uid}:100::/home:/bin/sh\n`;
         return { code: uid === undefined ? 2 : 0, stdout, stderr: "" };
@@ -27,7 +27,7 @@ function world() {
     for (let i = 0; i < seconds; i++) {
       host.nowMs += 1_000;
       users.uidOf(user);
-      for (let turn = 0; turn < 5; turn++) await Promise.resolve();
+      for (let tick = 0; tick < 5; tick++) await Promise.resolve();
     }
     return users.uidOf(user);
   };
@@ -38,9 +38,9 @@ test("users of /etc/passwd are never looked up elsewhere, others are asked for e
   const { host, users, after } = world();
   await users.learn(["postgres", "alice"]);
   expect([users.uidOf("postgres"), users.uidOf("alice")]).toEqual([105, 70_001]);
-  expect(host.asked).toEqual(["alice"]);
+  expect(host.lookups).toEqual(["alice"]);
   await after(60, "alice");
-  expect(host.asked.length).toBeLessThanOrEqual(7);
+  expect(host.lookups.length).toBeLessThanOrEqual(7);
 });
 
 test("a user who comes later is found, and kept for a while when the directory server is away", async () => {
@@ -64,7 +64,7 @@ test("the uid of a unit's dynamic user is forgotten at once: another unit may ge
 test("a user whom nobody knows is asked for every ten seconds in the end", async () => {
   const { host, after } = world();
   await after(600, "nobody-here");
-  expect(host.asked.length).toBeLessThan(120);
+  expect(host.lookups.length).toBeLessThan(120);
 });
 
 test("systemd's dynamic users are known without a question while their units run", () => {
@@ -80,5 +80,5 @@ test("a name of digits is no uid", async () => {
   const { host, users } = world();
   host.directory.set("0", 0);
   await users.learn(["0"]);
-  expect([users.uidOf("0"), host.asked]).toEqual([undefined, []]);
+  expect([users.uidOf("0"), host.lookups]).toEqual([undefined, []]);
 });

@@ -16,7 +16,7 @@ const UNFOUND_MAX = 60;
 /** What start and changes of rules wait for. A later answer counts as a change. */
 const WAIT_MS = 1_000;
 /** How long a user is kept while NSS does not know him: getent tells no missing user from a directory server that is away. */
-const KEPT_FOR_MS = 300_000;
+const STALE_FOR_MS = 300_000;
 /** systemd gives these uids to another unit at once (systemd.exec(5), DynamicUser=). */
 const DYNAMIC_UIDS = [61_184, 65_519] as const;
 
@@ -48,17 +48,17 @@ export function ownersOfHost(runner: Pick<Runner, "run">, containers: ContainerC
     },
     cgroupOfContainer: (name: string) => containers.of(name),
     bridges: () => containerBridges(),
-    learn: (names: readonly string[]) => users.learn(names),
+    prefetchUsers: (names: readonly string[]) => users.learn(names),
   };
 }
 
-interface Known {
+interface CacheEntry {
   uid: number | undefined;
   foundMs: number;
-  askedMs: number;
+  lookedUpMs: number;
   /** Questions before the first answer. */
   unfound: number;
-  asking: Promise<void> | undefined;
+  pendingLookup: Promise<void> | undefined;
 }
 
 export interface HostUsersDeps {
@@ -70,7 +70,7 @@ export interface HostUsersDeps {
 
 export class HostUsers {
   readonly #deps: HostUsersDeps;
-  readonly #known = new Map<string, Known>();
+  readonly #cache = new Map<string, CacheEntry>();
 
   constructor(deps: HostUsersDeps) {
     this.#deps = deps;
@@ -80,53 +80,53 @@ export class HostUsers {
   uidOf(user: string): number | undefined {
     const uid = (this.#deps.uidOf ?? knownUidOf)(user);
     if (uid !== undefined) return uid;
-    void this.#ask(user);
-    return this.#known.get(user)?.uid;
+    void this.#refresh(user);
+    return this.#cache.get(user)?.uid;
   }
 
   /** Resolves when NSS was asked for each of them once, or after a second. */
   async learn(users: readonly string[]): Promise<void> {
     const unknown = users.filter(
-      (user) => !this.#known.has(user) && (this.#deps.uidOf ?? knownUidOf)(user) === undefined,
+      (user) => !this.#cache.has(user) && (this.#deps.uidOf ?? knownUidOf)(user) === undefined,
     );
     if (unknown.length === 0) return;
     let timer: ReturnType<typeof setTimeout> | undefined;
-    const late = new Promise<void>((resolve) => {
+    const timeout = new Promise<void>((resolve) => {
       timer = setTimeout(resolve, WAIT_MS);
     });
-    await Promise.race([Promise.all(unknown.map((user) => this.#ask(user))), late]);
+    await Promise.race([Promise.all(unknown.map((user) => this.#refresh(user))), timeout]);
     clearTimeout(timer);
   }
 
-  #ask(user: string): Promise<void> {
+  #refresh(user: string): Promise<void> {
     const nowMs = this.#deps.nowMs();
-    const known = this.#known.get(user) ?? {
-      ...{ uid: undefined, foundMs: 0, unfound: 0, asking: undefined },
-      askedMs: Number.NEGATIVE_INFINITY,
+    const entry = this.#cache.get(user) ?? {
+      ...{ uid: undefined, foundMs: 0, unfound: 0, pendingLookup: undefined },
+      lookedUpMs: Number.NEGATIVE_INFINITY,
     };
-    this.#known.set(user, known);
-    if (known.asking !== undefined) return known.asking;
-    const isNew = known.foundMs === 0 && known.unfound < UNFOUND_MAX;
+    this.#cache.set(user, entry);
+    if (entry.pendingLookup !== undefined) return entry.pendingLookup;
+    const isNew = entry.foundMs === 0 && entry.unfound < UNFOUND_MAX;
     const freshForMs = isNew ? UNFOUND_FRESH_FOR_MS : FRESH_FOR_MS;
-    if (nowMs - known.askedMs < freshForMs) return Promise.resolve();
-    known.unfound++;
-    known.askedMs = nowMs;
-    known.asking = this.#askNss(user, known).finally(() => {
-      known.asking = undefined;
+    if (nowMs - entry.lookedUpMs < freshForMs) return Promise.resolve();
+    entry.unfound++;
+    entry.lookedUpMs = nowMs;
+    entry.pendingLookup = this.#queryNss(user, entry).finally(() => {
+      entry.pendingLookup = undefined;
     });
-    return known.asking;
+    return entry.pendingLookup;
   }
 
-  async #askNss(user: string, known: Known): Promise<void> {
+  async #queryNss(user: string, entry: CacheEntry): Promise<void> {
     if (/^\d*$/.test(user)) return; // getent would take it for a uid
     const { stdout } = await this.#deps.runner.run(["getent", "passwd", "--", user]);
     const nowMs = this.#deps.nowMs();
     // A directory may spell the name in another way than it was asked for.
     const uid = /^[^:\n]+:[^:\n]*:(\d+):/.exec(stdout)?.[1];
     if (uid !== undefined) {
-      known.uid = Number(uid);
-      known.foundMs = nowMs;
-    } else if (isDynamic(known.uid) || nowMs - known.foundMs > KEPT_FOR_MS) known.uid = undefined;
+      entry.uid = Number(uid);
+      entry.foundMs = nowMs;
+    } else if (isDynamic(entry.uid) || nowMs - entry.foundMs > STALE_FOR_MS) entry.uid = undefined;
   }
 }
 

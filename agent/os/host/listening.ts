@@ -3,7 +3,7 @@
 import { unmapped } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../process/exec.ts";
-import { failure } from "../process/exec-error.ts";
+import { describeFailure } from "../process/exec-error.ts";
 import { mapArena } from "../sys/ffi.ts";
 import { AF_INET, AF_INET6, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
 
@@ -38,7 +38,7 @@ const UDP_REQUEST = { statesAt: HEADER_BYTES + 4, bytes: HEADER_BYTES + 56 };
 /** Of an answer: struct inet_diag_msg behind its header. */
 const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 88];
 const MEMORY_BYTES = 65_536;
-const ANSWER_AT = 1_024;
+const RESPONSE_AT = 1_024;
 
 interface Ports {
   readonly tcp: ReadonlySet<number>;
@@ -79,8 +79,8 @@ export class ListeningSockets {
     // The kernel lists on as it is read.
     let end = this.#libc.send(this.#fd, base, length, 0);
     for (let isOver = false; end > 0 && !isOver; ) {
-      end = this.#libc.recv(this.#fd, base + ANSWER_AT, MEMORY_BYTES - ANSWER_AT, MSG_DONTWAIT);
-      isOver = end > 0 && this.#read(ANSWER_AT + end, ports, rows);
+      end = this.#libc.recv(this.#fd, base + RESPONSE_AT, MEMORY_BYTES - RESPONSE_AT, MSG_DONTWAIT);
+      isOver = end > 0 && this.#read(RESPONSE_AT + end, ports, rows);
     }
     if (end > 0) return;
     this.#libc.close(this.#fd);
@@ -90,7 +90,7 @@ export class ListeningSockets {
   /** True: that was the last. */
   #read(end: number, ports: ReadonlySet<number>, rows: string[]): boolean {
     const view = this.#view;
-    for (let at = ANSWER_AT; at + 16 <= end; ) {
+    for (let at = RESPONSE_AT; at + 16 <= end; ) {
       const length = view.getUint32(at, true);
       const type = view.getUint16(at + 4, true);
       if (type === NLMSG_DONE || type === NLMSG_ERROR || length < MESSAGE_BYTES) return true;
@@ -113,7 +113,9 @@ export const isAnyBound = (text: string): boolean => /(^|,)[^*,]/.test(text);
 export async function listListening(runner: Runner): Promise<Result<readonly Listening[], string>> {
   const argv = ["ss", "-Htulne"];
   const ran = await runner.run(argv);
-  return ran.code === 0 ? ok(ran.stdout.split("\n").flatMap(readLine)) : err(failure(argv, ran));
+  return ran.code === 0
+    ? ok(ran.stdout.split("\n").flatMap(readLine))
+    : err(describeFailure(argv, ran));
 }
 
 function readLine(line: string): readonly Listening[] {

@@ -93,17 +93,20 @@ export class NetworkNamespaces {
   #veths(): Veth[] {
     const { view } = this.#socket;
     const veths: Veth[] = [];
-    this.#socket.ask({ type: RTM_GETLINK, isDump: true, head: zeros(16) }, (headAt, attributes) => {
-      const found = attributes();
-      const namespaceAt = found.get(IFLA_LINK_NETNSID);
-      if (namespaceAt === undefined) return;
-      const namespace = view.getInt32(namespaceAt, true);
-      // Old kernels omit IFLA_LINK where both ends have the same index.
-      const peer = view.getInt32(found.get(IFLA_LINK) ?? headAt + INDEX_AT, true);
-      const masterAt = found.get(IFLA_MASTER);
-      const master = masterAt === undefined ? undefined : view.getInt32(masterAt, true);
-      if (namespace >= 0) veths.push({ namespace, peer, master });
-    });
+    this.#socket.query(
+      { type: RTM_GETLINK, isDump: true, head: zeros(16) },
+      (headAt, attributes) => {
+        const found = attributes();
+        const namespaceAt = found.get(IFLA_LINK_NETNSID);
+        if (namespaceAt === undefined) return;
+        const namespace = view.getInt32(namespaceAt, true);
+        // Old kernels omit IFLA_LINK where both ends have the same index.
+        const peer = view.getInt32(found.get(IFLA_LINK) ?? headAt + INDEX_AT, true);
+        const masterAt = found.get(IFLA_MASTER);
+        const master = masterAt === undefined ? undefined : view.getInt32(masterAt, true);
+        if (namespace >= 0) veths.push({ namespace, peer, master });
+      },
+    );
     return veths;
   }
 
@@ -111,10 +114,13 @@ export class NetworkNamespaces {
   #idOf(by: typeof NETNSA_PID | typeof NETNSA_FD, value: number): number {
     let id = -1;
     const attribute = [by, value] as const;
-    this.#socket.ask({ type: RTM_GETNSID, isDump: false, head: zeros(4), attribute }, (_, all) => {
-      const at = all().get(NETNSA_NSID);
-      if (at !== undefined) id = this.#socket.view.getInt32(at, true);
-    });
+    this.#socket.query(
+      { type: RTM_GETNSID, isDump: false, head: zeros(4), attribute },
+      (_, all) => {
+        const at = all().get(NETNSA_NSID);
+        if (at !== undefined) id = this.#socket.view.getInt32(at, true);
+      },
+    );
     return id;
   }
 
@@ -130,15 +136,18 @@ export class NetworkNamespaces {
     const { view, bytes } = this.#socket;
     const addresses: string[] = [];
     const attribute = [IFA_TARGET_NETNSID, namespace] as const;
-    this.#socket.ask({ type: RTM_GETADDR, isDump: true, head: zeros(8), attribute }, (at, all) => {
-      if (view.getInt32(at + INDEX_AT, true) !== peer) return;
-      const found = all();
-      const addressAt = found.get(IFA_LOCAL) ?? found.get(IFA_ADDRESS);
-      // A kernel that ignores the attribute answers with the host's own addresses, and without the attribute.
-      if (addressAt === undefined || !found.has(IFA_TARGET_NETNSID)) return;
-      if (bytes[at + SCOPE_AT] === RT_SCOPE_UNIVERSE && addresses.length < ADDRESSES_MAX)
-        addresses.push((bytes[at] === AF_INET ? readIpv4 : readIpv6)(bytes, addressAt));
-    });
+    this.#socket.query(
+      { type: RTM_GETADDR, isDump: true, head: zeros(8), attribute },
+      (at, all) => {
+        if (view.getInt32(at + INDEX_AT, true) !== peer) return;
+        const found = all();
+        const addressAt = found.get(IFA_LOCAL) ?? found.get(IFA_ADDRESS);
+        // A kernel that ignores the attribute answers with the host's own addresses, and without the attribute.
+        if (addressAt === undefined || !found.has(IFA_TARGET_NETNSID)) return;
+        if (bytes[at + SCOPE_AT] === RT_SCOPE_UNIVERSE && addresses.length < ADDRESSES_MAX)
+          addresses.push((bytes[at] === AF_INET ? readIpv4 : readIpv6)(bytes, addressAt));
+      },
+    );
     return addresses;
   }
 }

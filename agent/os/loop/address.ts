@@ -67,12 +67,12 @@ const addressIn = new Int32Array(TEXTS);
 export function readIpv4(bytes: Uint8Array, at: number): string {
   const [a, b, c, d] = [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]] as Four;
   const address = (a << 24) | (b << 16) | (c << 8) | d;
-  const place = Math.imul(address, 0x9e3779b1) >>> 24;
-  if (addressIn[place] !== address) {
-    addressIn[place] = address;
-    textOf[place] = [a, b, c, d].join("."); // joined: a template would keep its parts as well
+  const index = Math.imul(address, 0x9e3779b1) >>> 24;
+  if (addressIn[index] !== address) {
+    addressIn[index] = address;
+    textOf[index] = [a, b, c, d].join("."); // joined: a template would keep its parts as well
   }
-  return textOf[place] as string;
+  return textOf[index] as string;
 }
 type Four = [number, number, number, number];
 

@@ -7,7 +7,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { Arena } from "../sys/ffi.ts";
 import { type Libc, MSG_NOSIGNAL } from "../sys/libc.ts";
 import { NOT_RUN, Ring } from "./uring.ts";
@@ -20,7 +20,7 @@ export const BATCHED_BYTES_MAX = 4_096;
 /** Kept below what a turn can bring, so that those who wait for the first answers begin while we work on the last. */
 const SENDS_MAX = 32;
 const SENDS_BYTES = 65_536;
-export const BATCH_BYTES = RECEIVES_MAX * SLOT_BYTES + EDIT_ROOM + SENDS_BYTES;
+export const BATCH_BYTES = RECEIVES_MAX * SLOT_BYTES + EDIT_HEADROOM + SENDS_BYTES;
 const POISON = 0xdb;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
@@ -53,7 +53,7 @@ export class IoBatch {
     this.#libc = libc;
     this.#errno = errno;
     this.#slotsAt = at;
-    this.#sendsAt = at + RECEIVES_MAX * SLOT_BYTES + EDIT_ROOM;
+    this.#sendsAt = at + RECEIVES_MAX * SLOT_BYTES + EDIT_HEADROOM;
     this.#end = this.#sendsAt;
   }
 

@@ -18,30 +18,30 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
   const [hostListenerPort, inboundPort, outboundPort] = ports;
   let left: LeftBehind = {
     descriptors: { epoll: -1, ring: undefined },
-    belongings: { mappings: [], descriptors: [] },
+    resources: { mappings: [], descriptors: [] },
   };
-  let tellServing = (): void => {};
+  let onServing = (): void => {};
   const serving = new Promise<void>((resolve) => {
-    tellServing = resolve;
+    onServing = resolve;
   });
-  let tellExit = (): void => {};
+  let onExit = (): void => {};
   const exited = new Promise<void>((resolve) => {
-    tellExit = resolve;
+    onExit = resolve;
   });
   const thread = startThread<FromThread, ToThread>({
     onMessage: (message) => {
       if (message.type === "started") left = message;
-      if (message.type === "serving") tellServing();
+      if (message.type === "serving") onServing();
     },
-    onExit: () => tellExit(),
+    onExit: () => onExit(),
   });
   const config = {
     index: 0,
     seed: 1,
     slots: new SharedArrayBuffer(4096),
     beat: new SharedArrayBuffer(4),
-    takesFaults: false,
-    held: new SharedArrayBuffer(4096),
+    allowsTestFaults: false,
+    slotUsage: new SharedArrayBuffer(4096),
     buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] as const },
     connectionsMax: 10,
     callerSlots: { first: 0, count: 2 },
@@ -64,15 +64,15 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     resumesSessions: true,
     isRedirected: false,
     watchesHost: false,
-    holdsCalls: false,
-    ...{ resolvers: [], standIns: [], searchDomains: [] },
+    checksConnects: false,
+    ...{ resolvers: [], fallbackResolvers: [], searchDomains: [] },
     dns: undefined,
     notifySocket: undefined,
     opensListeners: true,
-    hearsDatagrams: true,
+    receivesDatagrams: true,
     kept: [],
-    credentialPlaces: [],
-    challengePlace: "",
+    credentialDirs: [],
+    challengeDir: "",
   };
   thread.send({ type: "start", config });
   const workloads = [workload("client", { outboundPort })];
@@ -89,9 +89,9 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
 test("a thread that died leaves its listeners open, and they are closed for it, with what waited there", async () => {
   const ports = [await freePort(), await freePort(), await freePort()] as const;
   const { left, die } = await serve(ports);
-  const { descriptors, belongings } = left;
+  const { descriptors, resources } = left;
   const isMapped = (): boolean =>
-    belongings.mappings.some(({ at }) =>
+    resources.mappings.some(({ at }) =>
       readFileSync("/proc/self/maps", "utf8").includes(`${at.toString(16)}-`),
     );
   await die();

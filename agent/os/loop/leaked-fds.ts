@@ -2,7 +2,7 @@
 // would go on taking its share of the connections (SO_REUSEPORT) with nobody to accept them, and clients would wait for answers.
 // All of them, and nothing else but the runtime's own epoll fd, are in the thread's epoll.
 import { readFileSync, readlinkSync } from "node:fs";
-import { type Arena, type Belongings, giveBackBelongings, mapArena } from "../sys/ffi.ts";
+import { type Arena, mapArena, releaseThreadResources, type ThreadResources } from "../sys/ffi.ts";
 import {
   type Libc,
   openLibc,
@@ -23,16 +23,16 @@ export interface LoopDescriptors {
 
 export interface LeftBehind {
   readonly descriptors: LoopDescriptors;
-  readonly belongings: Belongings;
+  readonly resources: ThreadResources;
 }
 
 /** Kept: a process has room for some 150 arenas. */
 let memory: Arena | undefined;
 
 /** Resets what is open and closes what listens, of a thread that runs no more; returns how many sockets that were. */
-export function closeLeftBehind({ descriptors, belongings }: LeftBehind): number {
+export function closeLeftBehind({ descriptors, resources }: LeftBehind): number {
   const closed = closeSockets(descriptors);
-  giveBackBelongings(belongings);
+  releaseThreadResources(resources);
   return closed;
 }
 

@@ -5,12 +5,12 @@ export class CannotListen extends Error {
 
   constructor(address: string, port: number, code: string) {
     const where = address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
-    super(`cannot listen on ${where}: ${code}; ${nextFor(code, port)}`);
+    super(`cannot listen on ${where}: ${code}; ${hintFor(code, port)}`);
     this.code = code;
   }
 }
 
-function nextFor(code: string, port: number): string {
+function hintFor(code: string, port: number): string {
   if (code === "EACCES") return "the agent needs CAP_NET_BIND_SERVICE";
   if (code === "EPERM") return "the agent needs CAP_NET_ADMIN for transparent sockets";
   if (code !== "EADDRINUSE") return "is the address on this host?";

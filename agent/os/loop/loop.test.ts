@@ -22,28 +22,28 @@ test("a thread that finds many messages in few events naps before it asks for mo
   // Naps follow arrivals a second, so time is virtual: a turn takes 10 us, and a nap its length.
   let nowMs = performance.now();
   const [now, usleep] = [performance.now, loop.libc.usleep];
-  const nap = (micros: number): number => {
+  const sleep = (micros: number): number => {
     nowMs += micros / 1_000;
     return 0;
   };
-  const naps: number[] = [];
+  const delays: number[] = [];
   const manyMessages = {
     onReady: () => {
       nowMs += 0.01;
       loop.messages += 39;
-      if (naps.at(-1) !== loop.napMicros) naps.push(loop.napMicros);
+      if (delays.at(-1) !== loop.pollDelayMicros) delays.push(loop.pollDelayMicros);
     },
   };
   try {
     Object.assign(performance, { now: () => nowMs });
-    Object.assign(loop.libc, { usleep: nap });
+    Object.assign(loop.libc, { usleep: sleep });
     loop.watch(alwaysReady, manyMessages, "level");
     await loop.start();
     const deadline = Date.now() + 20_000;
-    while (naps.length < 4 && Date.now() < deadline)
+    while (delays.length < 4 && Date.now() < deadline)
       await new Promise((resolve) => setTimeout(resolve, 5));
     // The first, then 2.5 us for each of 40 arrivals a turn; what is always ready comes less often with them.
-    expect(naps.slice(0, 4)).toEqual([0, 50, 100, 0]);
+    expect(delays.slice(0, 4)).toEqual([0, 50, 100, 0]);
   } finally {
     loop.stop();
     Object.assign(performance, { now });
@@ -86,12 +86,12 @@ test("a quiet thread turns again soon after its upkeep ended, or it would be tak
     },
   };
   await loop.start();
-  const turns: number[] = [];
+  const iterations: number[] = [];
   await new Promise<void>((resolve) => {
-    loop.onTurnEnd = () => {
-      if (dueMs === Number.POSITIVE_INFINITY && turns.push(loop.nowMs()) === 3) resolve();
+    loop.onIterationEnd = () => {
+      if (dueMs === Number.POSITIVE_INFINITY && iterations.push(loop.nowMs()) === 3) resolve();
     };
   });
   loop.stop();
-  expect((turns[2] as number) - endsMs).toBeLessThan(1_900);
+  expect((iterations[2] as number) - endsMs).toBeLessThan(1_900);
 });

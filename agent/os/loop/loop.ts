@@ -19,12 +19,12 @@ import {
   openLibc,
   PR_SET_TIMERSLACK,
 } from "../sys/libc.ts";
-import { PROMISE_POLL_MS, RUNTIME_TURNS } from "../sys/runtime.ts";
+import { PROMISE_POLL_MS, RUNTIME_ITERATIONS } from "../sys/runtime.ts";
 import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts";
 import type { LoopDescriptors } from "./leaked-fds.ts";
-import type { Room } from "./shared-socket.ts";
+import type { Scratch } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
-import { WakeGathering } from "./wakeup-coalescing.ts";
+import { WakeupCoalescer } from "./wakeup-coalescing.ts";
 
 /** The arena's rooms, by offset. Small on purpose: it counts as JavaScript heap and would postpone collection. */
 export const ARENA_BYTES = 1 << 20; // 776 KiB used
@@ -58,7 +58,7 @@ const DATA_WORD = process.arch === "x64" ? 1 : 2;
  *  at once all the same; a thread's heart has to beat within 2 s (agent/control/supervisor/stall-detector.ts). */
 const RUNTIME_TICK_MS = 500;
 /** On a thread whose upkeep makes its heart beat; and so much sooner, when it is awake for that. */
-const RUNTIME_TICK_UPKEPT_MS = 5_000;
+const RUNTIME_TICK_WITH_UPKEEP_MS = 5_000;
 const RUNTIME_TICK_SLACK_MS = 200;
 /** So much sooner it is done by a thread that has just served something. Less than half of SECOND_LOOK_MS (membership/heartbeats.ts), or neighbours
  *  would be taken for late. */
@@ -90,7 +90,7 @@ export class Loop implements Clock {
   readonly libc: Libc = openLibc();
   readonly errno = errnoReader();
   readonly arena: Arena = mapArena(ARENA_BYTES);
-  readonly room: Room = { arena: this.arena, at: ARGUMENTS_AT };
+  readonly scratch: Scratch = { arena: this.arena, at: ARGUMENTS_AT };
   readonly wheel: TimerWheel;
   /** Undefined: every call is made by itself. */
   readonly batch: IoBatch | undefined;
@@ -108,12 +108,12 @@ export class Loop implements Clock {
   readonly #clockOffsetMs: number;
   #now: number;
   /** Turns that the runtime is owed before we sleep. */
-  #turnsOwed = 0;
+  #runtimeIterationsOwed = 0;
   /** Given to waitFor(), and not settled yet. */
   #promises = 0;
   #isStopped = false;
   #quietSince = 0;
-  readonly #gathering = new WakeGathering(threadScheduling(this.libc, this.at(ZEROS_AT)));
+  readonly #coalescer = new WakeupCoalescer(threadScheduling(this.libc, this.at(ZEROS_AT)));
   /** Of buffers that the runtime made for one event each, since whoever collects them set this to 0. */
   shortLivedBytes = 0;
   /** The same for events. */
@@ -123,11 +123,11 @@ export class Loop implements Clock {
   onIdle: () => void = () => {};
   upkeep: Upkeep | undefined;
   /** Streams that are closed, and whose last bytes have not left yet: they end with this process. */
-  leftovers = 0;
+  lingeringStreams = 0;
   /** A stream's close() is going to send a reset. */
   onReset: (fd: number) => void = () => {};
   /** After each round of events, when what it queued was sent, before the loop sleeps. Whoever is told of it may end the thread. */
-  onTurnEnd: () => void = () => {};
+  onIterationEnd: () => void = () => {};
   /** Where an exception of a watcher goes: a bug of ours; its connection is closed, the loop goes on. */
   onBug: (error: unknown) => void = (error) => {
     throw error;
@@ -147,8 +147,8 @@ export class Loop implements Clock {
     return { epoll: this.#epoll, ring: this.batch?.ringFd };
   }
   /** So long it sleeps before it asks for events; see wakeup-coalescing.ts. */
-  get napMicros(): number {
-    return this.#gathering.napMicros;
+  get pollDelayMicros(): number {
+    return this.#coalescer.pollDelayMicros;
   }
   nowMs(): number {
     return this.#now;
@@ -230,7 +230,7 @@ export class Loop implements Clock {
   }
   /** Lets the runtime run once before we sleep: for promises and streams that wait for its turn. */
   yieldSoon(): void {
-    this.#turnsOwed = RUNTIME_TURNS;
+    this.#runtimeIterationsOwed = RUNTIME_ITERATIONS;
   }
   /** Keeps the runtime turning until `work` settles. Each import() and asynchronous call of the runtime on this thread needs it, or
    *  may wait for the next tick. Only for work that ends soon: under Deno the loop polls meanwhile. */
@@ -256,7 +256,7 @@ export class Loop implements Clock {
     this.#quietSince = this.#clockMs();
     addEventListener("message", this.#onMessage);
     this.yieldSoon(); // for messages that came before this listener
-    setImmediate(this.#turn);
+    setImmediate(this.#iterate);
   }
   stop(): void {
     this.#isStopped = true;
@@ -267,31 +267,35 @@ export class Loop implements Clock {
    *  has asked for it again. Bun delivers a long burst in parts. */
   readonly #onMessage = (): void => this.yieldSoon();
 
-  readonly #turn = (): void => {
+  readonly #iterate = (): void => {
     if (this.#isStopped) return;
     this.#now = this.#clockMs();
     const { tickMs, slackMs } = this.#tick;
     const returnByMs = this.#now + tickMs;
     for (;;) {
       const capMs = Math.max(0, returnByMs - this.#now);
-      const sleepMs = this.#again.length > 0 || this.#turnsOwed > 0 ? 0 : this.wheel.sleepMs(capMs);
+      const sleepMs =
+        this.#again.length > 0 || this.#runtimeIterationsOwed > 0 ? 0 : this.wheel.sleepMs(capMs);
       const isRuntimeReady = this.#poll(sleepMs, sleepMs === capMs ? slackMs : 0);
       this.#runAgain();
       this.wheel.runDue();
       this.#send();
-      this.onTurnEnd();
+      this.onIterationEnd();
       this.#closeAll();
-      this.#keepUp();
-      if (isRuntimeReady || (this.#now >= returnByMs - slackMs && this.#turnsOwed === 0))
-        this.#turnsOwed = RUNTIME_TURNS;
-      if (this.#turnsOwed > 0) break;
+      this.#runUpkeepIfDue();
+      if (
+        isRuntimeReady ||
+        (this.#now >= returnByMs - slackMs && this.#runtimeIterationsOwed === 0)
+      )
+        this.#runtimeIterationsOwed = RUNTIME_ITERATIONS;
+      if (this.#runtimeIterationsOwed > 0) break;
     }
-    this.#turnsOwed--;
-    setImmediate(this.#turn);
+    this.#runtimeIterationsOwed--;
+    setImmediate(this.#iterate);
   };
 
   /** The thread is awake, and need not wake up again for what is due soon. */
-  #keepUp(): void {
+  #runUpkeepIfDue(): void {
     const { upkeep } = this;
     if (upkeep !== undefined && this.#now >= upkeep.dueMs - UPKEEP_SLACK_MS) upkeep.run();
   }
@@ -300,9 +304,9 @@ export class Loop implements Clock {
   get #tick(): { readonly tickMs: number; readonly slackMs: number } {
     if (this.#promises > 0 && PROMISE_POLL_MS < RUNTIME_TICK_MS)
       return { tickMs: PROMISE_POLL_MS, slackMs: 0 };
-    const isUpkept = this.upkeep !== undefined && this.upkeep.dueMs < this.#now + RUNTIME_TICK_MS;
-    return isUpkept
-      ? { tickMs: RUNTIME_TICK_UPKEPT_MS, slackMs: RUNTIME_TICK_SLACK_MS }
+    const hasUpkeep = this.upkeep !== undefined && this.upkeep.dueMs < this.#now + RUNTIME_TICK_MS;
+    return hasUpkeep
+      ? { tickMs: RUNTIME_TICK_WITH_UPKEEP_MS, slackMs: RUNTIME_TICK_SLACK_MS }
       : { tickMs: RUNTIME_TICK_MS, slackMs: 0 };
   }
 
@@ -314,7 +318,7 @@ export class Loop implements Clock {
 
   #poll(timeoutMs: number, slackMs: number): boolean {
     this.#send(); // what the runtime's side of the thread had to send
-    if (this.napMicros > 0 && timeoutMs > 0) this.libc.usleep(this.napMicros);
+    if (this.pollDelayMicros > 0 && timeoutMs > 0) this.libc.usleep(this.pollDelayMicros);
     const count = this.#sleep(timeoutMs, slackMs);
     const words = this.arena.words;
     let isRuntimeReady = false;
@@ -322,12 +326,12 @@ export class Loop implements Clock {
       const word = (EVENTS_AT >> 2) + i * EVENT_WORDS;
       const fd = words[word + DATA_WORD] as number;
       if (fd === this.#runtimeEpoll) isRuntimeReady = true;
-      else this.#happened(this.#watchers[fd], words[word] as number);
+      else this.#dispatch(this.#watchers[fd], words[word] as number);
     }
     this.#receive();
     if (count > 0) {
       this.events += count;
-      this.#gathering.noteWake(this.#now, count, this.messages);
+      this.#coalescer.noteWake(this.#now, count, this.messages);
       this.messages = 0;
     }
     this.#noteQuiet(count > 0);
@@ -355,7 +359,7 @@ export class Loop implements Clock {
     }
   }
 
-  #happened(watcher: Watcher | undefined, events: number): void {
+  #dispatch(watcher: Watcher | undefined, events: number): void {
     const receiver = this.batch && watcher?.receiverFor?.(events);
     if (receiver === undefined) this.#wake(watcher, events);
     else if (this.#receivers.push(receiver) === RECEIVES_MAX) this.#receive();

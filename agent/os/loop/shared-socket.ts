@@ -4,7 +4,7 @@ import { type Arena, openLibrary } from "../sys/ffi.ts";
 import { openLibc, SHUT_RDWR, SO_LINGER, SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
 
 /** 2 KiB of an arena for the arguments of a call. */
-export interface Room {
+export interface Scratch {
   readonly arena: Arena;
   readonly at: number;
 }
@@ -23,19 +23,19 @@ export function moreLibc(): ReturnType<typeof open> {
 }
 
 /** While on, the last close() sends a reset, also if the service manager makes it. An end in order would look like a complete stream. */
-export function setResetByDefault({ arena, at }: Room, fd: number, isOn: boolean): void {
+export function setResetByDefault({ arena, at }: Scratch, fd: number, isOn: boolean): void {
   arena.words.set([isOn ? 1 : 0, 0], at >> 2);
   openLibc().setsockopt(fd, SOL_SOCKET, SO_LINGER, arena.base + at, 8);
 }
 
 /** Sends FIN behind the bytes that were written. */
-export function endShared(room: Room, fd: number): void {
-  setResetByDefault(room, fd, false);
+export function endShared(scratch: Scratch, fd: number): void {
+  setResetByDefault(scratch, fd, false);
   openLibc().shutdown(fd, SHUT_RDWR);
 }
 
 /** Sends a reset: connect(2) with AF_UNSPEC aborts a TCP connection. A unix socket has no reset. */
-export function resetShared({ arena, at }: Room, fd: number): void {
+export function resetShared({ arena, at }: Scratch, fd: number): void {
   const libc = openLibc();
   arena.bytes.fill(0, at, at + 16);
   if (libc.connect(fd, arena.base + at, 16) !== 0) libc.shutdown(fd, SHUT_RDWR);
@@ -53,11 +53,11 @@ const SIOCOUTQ = 0x5411;
 const TRIES_MAX = 100;
 
 /** Undefined: no TCP socket, or its sending direction has ended. */
-export function readCounters(room: Room, fd: number): SocketCounters | undefined {
+export function readCounters(scratch: Scratch, fd: number): SocketCounters | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
-    const before = readInfo(room, fd);
-    const [unread, unacked] = [queued(room, fd, SIOCINQ), queued(room, fd, SIOCOUTQ)];
-    const info = readInfo(room, fd);
+    const before = readInfo(scratch, fd);
+    const [unread, unacked] = [queued(scratch, fd, SIOCINQ), queued(scratch, fd, SIOCOUTQ)];
+    const info = readInfo(scratch, fd);
     if (info === undefined || unread < 0 || unacked < 0) return undefined;
     // A packet may arrive between the calls.
     if (before?.received === info.received && before.acked === info.acked)
@@ -67,7 +67,7 @@ export function readCounters(room: Room, fd: number): SocketCounters | undefined
 }
 
 /** `fins`: the peer's FIN counts as a received byte. */
-function readInfo({ arena, at }: Room, fd: number) {
+function readInfo({ arena, at }: Scratch, fd: number) {
   const { words, base, bytes } = arena;
   words[(at + VALUE_AT) >> 2] = INFO_BYTES;
   const got = openLibc().getsockopt(fd, SOL_TCP, TCP_INFO, base + at, base + at + VALUE_AT);
@@ -83,9 +83,9 @@ function readInfo({ arena, at }: Room, fd: number) {
 }
 
 /** Written and not acknowledged by the peer, whether sent or not. -1: the kernel does not say. */
-export const unackedBytes = (room: Room, fd: number): number => queued(room, fd, SIOCOUTQ);
+export const unackedBytes = (scratch: Scratch, fd: number): number => queued(scratch, fd, SIOCOUTQ);
 
-function queued({ arena, at }: Room, fd: number, request: number): number {
+function queued({ arena, at }: Scratch, fd: number, request: number): number {
   const got = moreLibc().ioctl(fd, request, arena.base + at + VALUE_AT);
   return got === 0 ? (arena.words[(at + VALUE_AT) >> 2] as number) : -1;
 }

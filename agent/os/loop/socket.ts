@@ -124,7 +124,7 @@ export interface DialFrom {
   /** 0 and undefined: any. */
   readonly port?: number;
   /** The address is not this host's: only loopback delivers, and what answers must find its way back. */
-  readonly isBorrowed?: boolean;
+  readonly isNonLocal?: boolean;
   readonly mark?: number;
   /** Not only loopback delivers: a container may answer. */
   readonly isPublished?: boolean;
@@ -156,7 +156,7 @@ export function connectTcp(
   if (from !== undefined) {
     bindLate(loop, fd, family === AF_INET6, from);
     const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, from.address, from.port ?? 0);
-    if (libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return refuse(loop, fd);
+    if (libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return closeWithErrno(loop, fd);
   }
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
   if (length === 0) {
@@ -165,7 +165,7 @@ export function connectTcp(
   }
   if (libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 || loop.errno() === EINPROGRESS)
     return ok(fd);
-  return refuse(loop, fd);
+  return closeWithErrno(loop, fd);
 }
 
 /** unix(7). Connects at once, or fails: `EAGAIN` where its app is behind with accepting. `@NAME`: no file. */
@@ -179,7 +179,7 @@ export function connectUnix(loop: Loop, path: string): Result<number, string> {
   arena.bytes[SOCKADDR_AT] = AF_UNIX;
   arena.bytes.set(name, SOCKADDR_AT + 2);
   const length = 2 + name.length + (path.startsWith("@") ? 0 : 1);
-  return libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 ? ok(fd) : refuse(loop, fd);
+  return libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 ? ok(fd) : closeWithErrno(loop, fd);
 }
 
 /** Which address of ours the kernel would choose. A datagram socket that is connected sends nothing. */
@@ -200,11 +200,11 @@ function bindLate(
   loop: Loop,
   fd: number,
   isIpv6: boolean,
-  { isBorrowed, mark, isPublished, port = 0 }: DialFrom,
+  { isNonLocal, mark, isPublished, port = 0 }: DialFrom,
 ): void {
   if (port > 0) setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
   else setOption(loop, fd, SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1);
-  if (isBorrowed !== true) return;
+  if (isNonLocal !== true) return;
   setTransparent(loop, fd, isIpv6);
   if (mark !== undefined) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark);
   // IPv6 finds no way from there to an address of the host without the mark's table.
@@ -212,7 +212,7 @@ function bindLate(
     setOption(loop, fd, SOL_SOCKET, SO_BINDTODEVICE, LOOPBACK_NAME);
 }
 
-function refuse(loop: Loop, fd: number): Result<number, string> {
+function closeWithErrno(loop: Loop, fd: number): Result<number, string> {
   const reason = errnoName(loop.errno());
   loop.libc.close(fd);
   return err(reason);

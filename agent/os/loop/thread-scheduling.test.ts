@@ -12,11 +12,11 @@ const classNow = (): number => {
 
 test("a thread gathers, and goes back, by the kernel's own word; its waits are counted", () => {
   const scheduling = threadScheduling(openLibc(), mapArena(4_096).base);
-  scheduling.gather(false); // whatever class the tests were started in
+  scheduling.setBatch(false); // whatever class the tests were started in
   expect(classNow()).toBe(SCHED_OTHER);
-  expect(scheduling.gather(true)).toBe(true);
+  expect(scheduling.setBatch(true)).toBe(true);
   expect(classNow()).toBe(SCHED_BATCH);
-  expect(scheduling.gather(false)).toBe(true);
+  expect(scheduling.setBatch(false)).toBe(true);
   expect(classNow()).toBe(SCHED_OTHER);
   const waits = scheduling.waits();
   expect(waits?.times).toBeGreaterThan(0);

@@ -5,7 +5,7 @@ import type { ThreadScheduling, Waits } from "./wakeup-coalescing.ts";
 
 /** Any thread may choose between these two classes for itself. `parameters` is the address of four zero bytes: struct sched_param. */
 export const threadScheduling = (libc: Libc, parameters: number): ThreadScheduling => ({
-  gather: (isWanted) =>
+  setBatch: (isWanted) =>
     libc.sched_setscheduler(0, isWanted ? SCHED_BATCH : SCHED_OTHER, parameters) === 0,
   waits: threadWaits,
 });

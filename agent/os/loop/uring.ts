@@ -30,7 +30,7 @@ const SQ_OFFSETS = 40 >> 2;
 const CQ_OFFSETS = 80 >> 2;
 
 /** Where things lie in the mapped rings, in words. */
-interface Places {
+interface RingOffsets {
   readonly sqHead: number;
   readonly sqTail: number;
   readonly sqMask: number;
@@ -47,7 +47,7 @@ export class Ring {
   readonly #enter: (entries: number) => number;
   readonly #rings: Int32Array;
   readonly #entries: Int32Array;
-  readonly #at: Places;
+  readonly #at: RingOffsets;
   #tail: number;
   #head: number;
   #queued = 0;
@@ -57,7 +57,7 @@ export class Ring {
     enter: (entries: number) => number,
     rings: Int32Array,
     entries: Int32Array,
-    at: Places,
+    at: RingOffsets,
   ) {
     this.fd = fd;
     this.#enter = enter;
@@ -136,11 +136,11 @@ export class Ring {
     if (count === 0) return;
     this.#queued = 0;
     this.#rings[this.#at.sqTail] = this.#tail;
-    const taken = this.#enter(count);
-    if (taken !== count) this.#withdraw();
+    const submitted = this.#enter(count);
+    if (submitted !== count) this.#withdraw();
     const done = this.#collect();
     // A call in flight would write into memory that others use by now.
-    assert(done === Math.max(0, taken), "io_uring left a non-blocking call in flight");
+    assert(done === Math.max(0, submitted), "io_uring left a non-blocking call in flight");
   }
 
   /** Nobody but submit() lets the kernel look at the queue, so what it left there can be taken back. */

@@ -8,17 +8,17 @@
 // in its place. An idle core runs the thread at once either way. The price is paid where something else on the core never sleeps: the
 // woken thread then waits for the end of the other's slice, some milliseconds. The kernel counts that wait, and this ends where it shows.
 
-import { Naps } from "./poll-delay.ts";
+import { PollDelay } from "./poll-delay.ts";
 
 const WINDOW_MS = 25;
 /** Wake-ups a second. A thread woken this often spends more on being woken than on its work. */
-const GATHER_FROM = 4_000;
-const GATHER_UNTIL = 2_000;
+const BATCH_FROM = 4_000;
+const BATCH_UNTIL = 2_000;
 /** From a wake-up to running, on average. Two busy agents on one core wait 0.03 to 0.35 ms for each other. */
-const WAIT_MOST_MS = 0.4;
+const WAIT_MS_MAX = 0.4;
 /** After gathering did harm; twice as long after each further time. */
 const PAUSE_MS = 1_000;
-const PAUSE_MOST_MS = 600_000;
+const PAUSE_MS_MAX = 600_000;
 /** Gathering that went well this long makes earlier harm a matter of the past. */
 const PROVEN_MS = 1_000;
 
@@ -31,22 +31,22 @@ export interface Waits {
 
 export interface ThreadScheduling {
   /** Puts the calling thread into SCHED_BATCH or back; false: the kernel refused, and is not asked again. */
-  gather(isWanted: boolean): boolean;
+  setBatch(isWanted: boolean): boolean;
   /** Undefined: this kernel does not count them, and the thread does not gather. */
   waits(): Waits | undefined;
 }
 
-export class WakeGathering {
+export class WakeupCoalescer {
   readonly #scheduling: ThreadScheduling;
   #isPossible = true;
   /** While gathering: at the last window's end. */
   #waits: Waits | undefined;
-  readonly #naps = new Naps();
+  readonly #pollDelay = new PollDelay();
   #wakes = 0;
   #events = 0;
   #messages = 0;
   #windowFrom = 0;
-  #gatheringFrom = 0;
+  #batchingFrom = 0;
   #pausedUntil = 0;
   #pauseMs = PAUSE_MS;
 
@@ -55,11 +55,11 @@ export class WakeGathering {
   }
 
   /** So long the thread is to sleep before it waits for events. 0: it does not. */
-  get napMicros(): number {
-    return this.#naps.micros;
+  get pollDelayMicros(): number {
+    return this.#pollDelay.micros;
   }
 
-  get isGathering(): boolean {
+  get isBatching(): boolean {
     return this.#waits !== undefined;
   }
 
@@ -74,38 +74,38 @@ export class WakeGathering {
   #endWindow(nowMs: number): void {
     const ms = nowMs - this.#windowFrom;
     const perSecond = (this.#wakes * 1_000) / ms;
-    const [turns, events, messages] = [this.#wakes, this.#events, this.#messages];
-    this.#naps.judge(nowMs, { ms, turns, events, messages });
+    const [iterations, events, messages] = [this.#wakes, this.#events, this.#messages];
+    this.#pollDelay.evaluate(nowMs, { ms, iterations, events, messages });
     this.#wakes = 0;
     this.#events = 0;
     this.#messages = 0;
     this.#windowFrom = nowMs;
-    if (this.#waits !== undefined) this.#consider(this.#waits, perSecond, nowMs);
-    else if (perSecond >= GATHER_FROM && this.#isPossible && nowMs >= this.#pausedUntil)
+    if (this.#waits !== undefined) this.#evaluate(this.#waits, perSecond, nowMs);
+    else if (perSecond >= BATCH_FROM && this.#isPossible && nowMs >= this.#pausedUntil)
       this.#begin(nowMs);
   }
 
   #begin(nowMs: number): void {
     const waits = this.#scheduling.waits();
-    this.#isPossible = waits !== undefined && this.#scheduling.gather(true);
+    this.#isPossible = waits !== undefined && this.#scheduling.setBatch(true);
     if (!this.#isPossible) return;
     this.#waits = waits;
-    this.#gatheringFrom = nowMs;
+    this.#batchingFrom = nowMs;
   }
 
-  #consider(before: Waits, perSecond: number, nowMs: number): void {
+  #evaluate(before: Waits, perSecond: number, nowMs: number): void {
     const waits = this.#scheduling.waits() ?? before;
-    const isHarm = waits.ms - before.ms > WAIT_MOST_MS * Math.max(1, waits.times - before.times);
+    const isHarm = waits.ms - before.ms > WAIT_MS_MAX * Math.max(1, waits.times - before.times);
     if (isHarm) this.#pause(nowMs);
-    else if (nowMs - this.#gatheringFrom >= PROVEN_MS) this.#pauseMs = PAUSE_MS;
+    else if (nowMs - this.#batchingFrom >= PROVEN_MS) this.#pauseMs = PAUSE_MS;
     this.#waits = waits;
-    if (!isHarm && perSecond >= GATHER_UNTIL) return;
-    this.#scheduling.gather(false);
+    if (!isHarm && perSecond >= BATCH_UNTIL) return;
+    this.#scheduling.setBatch(false);
     this.#waits = undefined;
   }
 
   #pause(nowMs: number): void {
     this.#pausedUntil = nowMs + this.#pauseMs;
-    this.#pauseMs = Math.min(this.#pauseMs * 2, PAUSE_MOST_MS);
+    this.#pauseMs = Math.min(this.#pauseMs * 2, PAUSE_MS_MAX);
   }
 }

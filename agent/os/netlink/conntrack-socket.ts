@@ -52,9 +52,9 @@ const DST_NAT = 32;
 /** The kernel replaces it by its own with the next packet. */
 const TIMEOUT_SECONDS = 3_600;
 
-const ANSWER_AT = 3_072;
+const RESPONSE_AT = 3_072;
 /** The kernel fills no more than this at a time. */
-const ANSWER_BYTES = 32_768;
+const RESPONSE_BYTES = 32_768;
 /** 64 MB of connections. Kernels before 5.15 list the answered ones too. */
 const LIST_READS_MAX = 2_048;
 
@@ -63,7 +63,7 @@ export interface End {
   readonly port: number;
 }
 
-export interface ForgottenConnection {
+export interface TrackedConnection {
   readonly from: End;
   /** As its program dialled it. */
   readonly to: End;
@@ -80,7 +80,7 @@ interface Opened {
 }
 
 /** An entry of conntrack's list. */
-interface Unanswered {
+interface UnrepliedEntry {
   readonly family: number;
   readonly to: End;
   /** Its original tuple and zone, as the kernel wrote them: what names it. */
@@ -91,12 +91,12 @@ export class ConntrackSocket {
   #opened: Opened | undefined;
 
   /** One that conntrack still knows stays as it is. */
-  remind({
+  restore({
     from,
     to,
     redirectedTo,
     seenFrom = from,
-  }: ForgottenConnection): "told" | "known" | "refused" {
+  }: TrackedConnection): "told" | "known" | "refused" {
     this.#opened ??= open();
     const attributes: Attribute[] = [
       [TUPLE_ORIGINAL, tupleOf(from, to)],
@@ -107,8 +107,8 @@ export class ConntrackSocket {
     ];
     if (redirectedTo !== undefined)
       attributes.push(
-        [REDIRECTED_TO, placeOf(redirectedTo)],
-        [REDIRECTED_FROM, placeOf(seenFrom)], // or the kernel would choose a port
+        [REDIRECTED_TO, natRangeOf(redirectedTo)],
+        [REDIRECTED_FROM, natRangeOf(seenFrom)], // or the kernel would choose a port
       );
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, family, attributes.flatMap(encode));
@@ -117,13 +117,13 @@ export class ConntrackSocket {
   }
 
   /** `from` and `to`: as the connection's program has them. */
-  knows({ from, to }: Pick<ForgottenConnection, "from" | "to">): boolean {
+  has({ from, to }: Pick<TrackedConnection, "from" | "to">): boolean {
     this.#opened ??= open();
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(GET, REQUEST, family, encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
     const { libc, arena, fd } = this.#opened;
-    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
-    return count > 0 && new DataView(arena.buffer).getUint16(ANSWER_AT + 4, true) > NLMSG_DONE;
+    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
+    return count > 0 && new DataView(arena.buffer).getUint16(RESPONSE_AT + 4, true) > NLMSG_DONE;
   }
 
   /** The port from which a redirected connection comes: the redirect changes it where two would look the same. Undefined: it is not known. */
@@ -132,8 +132,8 @@ export class ConntrackSocket {
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(GET, REQUEST, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
     const { libc, arena, fd } = this.#opened;
-    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
-    const entry = arena.bytes.subarray(ANSWER_AT, ANSWER_AT + Math.max(0, count));
+    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
+    const entry = arena.bytes.subarray(RESPONSE_AT, RESPONSE_AT + Math.max(0, count));
     const tuple = attributesIn(entry, HEADER_BYTES).get(TUPLE_ORIGINAL);
     const ports = tuple && attributesIn(tuple).get(2);
     const [high, low] = (ports && attributesIn(ports).get(2)) ?? [];
@@ -141,7 +141,7 @@ export class ConntrackSocket {
   }
 
   /** `at`: the end that its packets were led to; `from`: the other end, as that one sees it. */
-  forget({ at, from }: { readonly at: End; readonly from: End }): boolean {
+  delete({ at, from }: { readonly at: End; readonly from: End }): boolean {
     this.#opened ??= open();
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(DELETE, ACKNOWLEDGED, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
@@ -150,33 +150,35 @@ export class ConntrackSocket {
 
   /** A packet that nobody answered leaves an entry, by which the kernel also treats its repetitions: they would go where the first one went. `isMeant`: by
    *  the address and port dialled. Redirected ones stay. Returns how many were forgotten. */
-  forgetUnanswered(isMeant: (to: End) => boolean): number {
+  deleteUnreplied(matches: (to: End) => boolean): number {
     this.#opened ??= open();
-    const unanswered: Attribute[] = [
+    const unreplied: Attribute[] = [
       [STATUS, word(0)],
       [STATUS_MASK, word(SEEN_REPLY)],
     ];
-    this.#send(GET, DUMP, 0, unanswered.flatMap(encode));
-    const found = this.#listed().filter(({ to }) => isMeant(to));
+    this.#send(GET, DUMP, 0, unreplied.flatMap(encode));
+    const found = this.#listed().filter(({ to }) => matches(to));
     return found.filter(({ family, name }) => {
       this.#send(DELETE, ACKNOWLEDGED, family, name);
       return this.#outcome() === 0;
     }).length;
   }
 
-  #listed(): Unanswered[] {
+  #listed(): UnrepliedEntry[] {
     const { libc, arena, fd } = this.#opened as Opened;
-    const found: Unanswered[] = [];
+    const found: UnrepliedEntry[] = [];
     for (let reads = 0; reads < LIST_READS_MAX; reads++) {
-      const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
+      const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
       if (count <= 0) return found;
-      const view = new DataView(arena.buffer, ANSWER_AT, count);
+      const view = new DataView(arena.buffer, RESPONSE_AT, count);
       for (let at = 0; at + HEADER_BYTES <= count; ) {
         const length = view.getUint32(at, true);
         const type = view.getUint16(at + 4, true);
         // The list's end, or the kernel's refusal.
         if (type <= NLMSG_DONE || length < HEADER_BYTES || at + length > count) return found;
-        const one = readUnanswered(arena.bytes.subarray(ANSWER_AT + at, ANSWER_AT + at + length));
+        const one = readUnreplied(
+          arena.bytes.subarray(RESPONSE_AT + at, RESPONSE_AT + at + length),
+        );
         if (one !== undefined) found.push(one);
         at += (length + 3) & ~3;
       }
@@ -198,8 +200,8 @@ export class ConntrackSocket {
   /** 0, or a negative errno; it is there when send() returns. */
   #outcome(): number {
     const { libc, arena, fd } = this.#opened as Opened;
-    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
-    return count < HEADER_BYTES ? -1 : new DataView(arena.buffer).getInt32(ANSWER_AT + 16, true);
+    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
+    return count < HEADER_BYTES ? -1 : new DataView(arena.buffer).getInt32(RESPONSE_AT + 16, true);
   }
 }
 
@@ -207,7 +209,7 @@ function open(): Opened {
   const libc = openLibc();
   return {
     libc,
-    arena: mapArena(ANSWER_AT + ANSWER_BYTES),
+    arena: mapArena(RESPONSE_AT + RESPONSE_BYTES),
     fd: ownedByThread(openNetfilter(libc)),
   };
 }
@@ -232,7 +234,7 @@ function tupleOf(from: End, to: End): readonly Attribute[] {
   ];
 }
 
-function placeOf(at: End): readonly Attribute[] {
+function natRangeOf(at: End): readonly Attribute[] {
   const [first, last] = at.address.includes(":") ? [4, 5] : [1, 2];
   return [
     [first, addressBytes(at.address)],
@@ -250,7 +252,7 @@ function placeOf(at: End): readonly Attribute[] {
 const portOf = ({ port }: End): Uint8Array => half(port);
 
 /** Undefined: answered, redirected, or not TCP. */
-function readUnanswered(entry: Uint8Array): Unanswered | undefined {
+function readUnreplied(entry: Uint8Array): UnrepliedEntry | undefined {
   const attributes = attributesIn(entry, HEADER_BYTES);
   const status = attributes.get(STATUS)?.[3] ?? SEEN_REPLY;
   const tuple = attributes.get(TUPLE_ORIGINAL);

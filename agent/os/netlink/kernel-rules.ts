@@ -1,8 +1,8 @@
 // What the redirect's watch asks the kernel about once a second, without starting a program.
 import { LegacyTables } from "./legacy-tables.ts";
 import { isTransaction, NetfilterSocket } from "./netfilter.ts";
-import { NetfilterAside } from "./netfilter-async.ts";
-import { type NftPlace, NftSocket } from "./nft-socket.ts";
+import { AsyncNetfilterSocket } from "./netfilter-async.ts";
+import { type NftObject, NftSocket } from "./nft-socket.ts";
 import { RouteSocket } from "./route-socket.ts";
 
 export class KernelRules {
@@ -10,14 +10,14 @@ export class KernelRules {
   readonly #routes = new RouteSocket();
   readonly #legacy = new LegacyTables();
   readonly #ipsets = new NetfilterSocket();
-  readonly #transactions = new NetfilterAside();
+  readonly #transactions = new AsyncNetfilterSocket();
   /** Transactions by tell(). */
   #own = 0;
 
   /** See NetfilterSocket and NetfilterAside. */
-  tell(messages: Uint8Array): number {
-    if (!isTransaction(messages)) return this.#ipsets.tell(messages);
-    const error = this.#transactions.tell(messages);
+  send(messages: Uint8Array): number {
+    if (!isTransaction(messages)) return this.#ipsets.send(messages);
+    const error = this.#transactions.send(messages);
     if (error === 0) this.#own++;
     return error;
   }
@@ -30,18 +30,18 @@ export class KernelRules {
 
   /** Returns a function whose result changes with generation(), with these counters and with the sizes of these ipsets. Undefined: the kernel does
    *  not say. */
-  fingerprint(counters: readonly NftPlace[], ipsets: readonly string[]): () => number | undefined {
+  fingerprint(counters: readonly NftObject[], ipsets: readonly string[]): () => number | undefined {
     const read = this.#nft.fingerprint(counters, ipsets);
     return () => read(this.#own);
   }
 
   /** See NftSocket. */
-  packets(counters: readonly NftPlace[]): readonly (number | undefined)[] {
+  packets(counters: readonly NftObject[]): readonly (number | undefined)[] {
     return this.#nft.packets(counters);
   }
 
   /** See NftSocket. */
-  chainState(chain: NftPlace): string | undefined {
+  chainState(chain: NftObject): string | undefined {
     return this.#nft.chainState(chain);
   }
 
@@ -51,7 +51,7 @@ export class KernelRules {
   }
 
   /** See NftSocket. */
-  resetQuota(quota: NftPlace): void {
+  resetQuota(quota: NftObject): void {
     this.#nft.resetQuota(quota);
   }
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
 import { encode, message, REQUEST, text, transaction } from "./netfilter.ts";
-import { NetfilterAside } from "./netfilter-async.ts";
+import { AsyncNetfilterSocket } from "./netfilter-async.ts";
 
 const ENOENT = 2;
 const INET = 1;
@@ -16,18 +16,18 @@ const NOTHING = transaction();
 const testAsRoot = test.skipIf(isSkipped("netfilter requests", NEEDS_PRIVILEGES));
 
 testAsRoot("tells what the kernel refuses", () => {
-  const aside = new NetfilterAside(900);
-  expect([aside.tell(REFUSED), aside.tell(NOTHING)]).toEqual([ENOENT, 0]);
+  const aside = new AsyncNetfilterSocket(900);
+  expect([aside.send(REFUSED), aside.send(NOTHING)]).toEqual([ENOENT, 0]);
 });
 
 testAsRoot("an answer that came late is not taken for that to the next messages", async () => {
-  const aside = new NetfilterAside(0);
-  const answers = new Set<number>();
+  const aside = new AsyncNetfilterSocket(0);
+  const replies = new Set<number>();
   for (let i = 0; i < 20; i++) {
-    aside.tell(REFUSED);
+    aside.send(REFUSED);
     await Bun.sleep(5);
-    answers.add(aside.tell(NOTHING));
+    replies.add(aside.send(NOTHING));
     await Bun.sleep(5);
   }
-  expect(answers).not.toContain(ENOENT);
+  expect(replies).not.toContain(ENOENT);
 });

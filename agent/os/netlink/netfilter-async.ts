@@ -21,12 +21,12 @@ const IDLE_AT = OPTIONS_AT + 24;
 const LIST_AT = 256;
 const TIMEOUT_AT = 264;
 const MESSAGES_AT = 512;
-const ANSWERS_AT = MESSAGES_AT + MEMORY_BYTES;
+const RESPONSES_AT = MESSAGES_AT + MEMORY_BYTES;
 
-export class NetfilterAside {
+export class AsyncNetfilterSocket {
   /** Opened by the first message. */
   #opened: ReturnType<typeof open> | undefined;
-  #isBegun = false;
+  #isStarted = false;
   readonly #waitMs: number;
 
   constructor(waitMs = WAIT_MS) {
@@ -34,17 +34,17 @@ export class NetfilterAside {
   }
 
   /** Returns 0, or the number of the first error (errno(3)). EAGAIN: these messages still wait for their turn, or were not sent because others do. */
-  tell(messages: Uint8Array): number {
+  send(messages: Uint8Array): number {
     this.#opened ??= open(this.#waitMs);
-    const { aio, fd, base, hold, answers } = this.#opened;
+    const { aio, fd, base, setMessages, responses } = this.#opened;
     const isWaiting = (): boolean => aio.aio_error(base) === EINPROGRESS;
-    if (this.#isBegun && isWaiting()) return EAGAIN;
-    firstError(fd, base + ANSWERS_AT, answers); // to messages before, which came late
-    hold(messages);
-    this.#isBegun = aio.aio_write(base) === 0;
-    if (!this.#isBegun) return EAGAIN;
+    if (this.#isStarted && isWaiting()) return EAGAIN;
+    firstError(fd, base + RESPONSES_AT, responses); // to messages before, which came late
+    setMessages(messages);
+    this.#isStarted = aio.aio_write(base) === 0;
+    if (!this.#isStarted) return EAGAIN;
     aio.aio_suspend(base + LIST_AT, 1, base + TIMEOUT_AT);
-    return isWaiting() ? EAGAIN : firstError(fd, base + ANSWERS_AT, answers);
+    return isWaiting() ? EAGAIN : firstError(fd, base + RESPONSES_AT, responses);
   }
 }
 
@@ -75,13 +75,13 @@ function open(waitMs: number) {
     aio_error: "i32 at",
     aio_suspend: "i32 at i32 at",
   });
-  const arena = mapArena(ANSWERS_AT + MEMORY_BYTES);
+  const arena = mapArena(RESPONSES_AT + MEMORY_BYTES);
   const { base, words } = arena;
   const fd = openNetfilter(openLibc());
-  const hold = describeWrite(arena, fd, MESSAGES_AT);
+  const setMessages = describeWrite(arena, fd, MESSAGES_AT);
   words[IDLE_AT >> 2] = IDLE_SECONDS;
   words[LIST_AT >> 2] = base;
   words[(TIMEOUT_AT >> 2) + 2] = waitMs * 1e6;
   aio.aio_init(base + OPTIONS_AT);
-  return { aio, fd, base, hold, answers: words.subarray(ANSWERS_AT >> 2) };
+  return { aio, fd, base, setMessages, responses: words.subarray(RESPONSES_AT >> 2) };
 }

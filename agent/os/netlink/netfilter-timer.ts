@@ -28,7 +28,7 @@ export class NetfilterStandby {
     this.#opened ??= open();
     if (messages !== this.#messages) {
       this.disarm();
-      this.#opened.hold(messages);
+      this.#opened.setMessages(messages);
       this.#messages = messages;
     }
     this.#opened.setTimer(afterMs, everyMs);
@@ -65,7 +65,7 @@ function open() {
   const loader = openLoader();
   const handle = loader.dlopen(named(library), RTLD_LAZY);
   const aioWrite = BigInt(loader.dlsym(handle, named("aio_write")));
-  const hold = describeWrite(arena, openNetfilter(openLibc()), MESSAGES_AT);
+  const setMessages = describeWrite(arena, openNetfilter(openLibc()), MESSAGES_AT);
   words[EVENT_AT >> 2] = base;
   words[(EVENT_AT + 12) >> 2] = SIGEV_THREAD;
   longs[(EVENT_AT + 16) >> 3] = aioWrite;
@@ -83,5 +83,5 @@ function open() {
     setTime(TIMES_AT + 16, afterMs);
     if (hasTimer) calls.timer_settime(timer, 0, base + TIMES_AT, 0);
   };
-  return { hold, setTimer };
+  return { setMessages, setTimer };
 }

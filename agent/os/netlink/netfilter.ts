@@ -87,7 +87,7 @@ export class NetfilterSocket {
   #opened: { readonly libc: Libc; readonly arena: Arena; readonly fd: number } | undefined;
 
   /** Returns 0, or the number of the first error (errno(3)). Answers are there when send() returns; without NLM_F_ACK only errors are answered. */
-  tell(messages: Uint8Array): number {
+  send(messages: Uint8Array): number {
     this.#opened ??= open();
     const { libc, arena, fd } = this.#opened;
     arena.bytes.set(messages);
@@ -98,12 +98,12 @@ export class NetfilterSocket {
 }
 
 /** Of all answers that are there; 0: none is one. `answers`: at `at`, MEMORY_BYTES that are free. */
-export function firstError(fd: number, at: number, answers: Int32Array): number {
+export function firstError(fd: number, at: number, responses: Int32Array): number {
   const libc = openLibc();
   let error = 0;
   while (libc.recv(fd, at, MEMORY_BYTES, MSG_DONTWAIT) >= HEADER_BYTES) {
-    const [, type = 0, , , answer = 0] = answers;
-    if (error === 0 && (type & 0xffff) === NLMSG_ERROR) error = -answer;
+    const [, type = 0, , , code = 0] = responses;
+    if (error === 0 && (type & 0xffff) === NLMSG_ERROR) error = -code;
   }
   return error;
 }

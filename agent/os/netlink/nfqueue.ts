@@ -1,6 +1,10 @@
 // Calls that the kernel holds until the agent answers for the server (NFQUEUE; linux/netfilter/nfnetlink_queue.h). What is held is a connection's
 // first packet: its caller still waits in connect(). See agent/redirect/plan/nfqueue.ts.
-import type { HeldCall, Standing, TellStanding } from "../../base/net/pending-connect.ts";
+import type {
+  ConnectResult,
+  OnConnectResult,
+  PendingConnect,
+} from "../../base/net/pending-connect.ts";
 import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
 import { EPERM, errnoName, type Libc, MSG_DONTWAIT, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
 import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../sys/marks.ts";
@@ -47,15 +51,15 @@ const BIND_AGAIN_MS = 250;
 const BINDS_MAX = 120;
 
 /** Dropped, a packet is repeated by its sender. */
-type JudgeForgotten = (packet: PacketEnds, tell: (isDropped: boolean) => void) => void;
+type UntrackedPacketHandler = (packet: PacketEnds, onVerdict: (isDropped: boolean) => void) => void;
 
-export class HeldCalls implements Watcher {
+export class ConnectQueue implements Watcher {
   readonly #loop: Loop;
   readonly #libc: Libc;
-  readonly #onCall: (call: HeldCall, answer: TellStanding) => void;
-  readonly #judge: JudgeForgotten;
+  readonly #onCall: (call: PendingConnect, resolve: OnConnectResult) => void;
+  readonly #evaluate: UntrackedPacketHandler;
   readonly #fail: (code: string) => void;
-  readonly #waiting = new Set<TellStanding>();
+  readonly #waiting = new Set<OnConnectResult>();
   #fd = -1;
   #binds = 0;
   #isClosed = false;
@@ -63,14 +67,14 @@ export class HeldCalls implements Watcher {
   /** `judge`: of packets in the middle of a connection. `fail`: this host lets nobody read the queue; calls go on unasked. */
   constructor(
     loop: Loop,
-    onCall: (call: HeldCall, answer: TellStanding) => void,
-    judge: JudgeForgotten,
+    onCall: (call: PendingConnect, resolve: OnConnectResult) => void,
+    evaluate: UntrackedPacketHandler,
     fail: (code: string) => void,
   ) {
     this.#loop = loop;
     this.#libc = loop.libc;
     this.#onCall = onCall;
-    this.#judge = judge;
+    this.#evaluate = evaluate;
     this.#fail = fail;
     this.#open();
   }
@@ -92,17 +96,17 @@ export class HeldCalls implements Watcher {
 
   /** An errno; 0: the queue is ours. */
   #bind(fd: number): number {
-    const error = this.#ask(fd, [[COMMAND, [BIND << 24]]]);
+    const error = this.#configure(fd, [[COMMAND, [BIND << 24]]]);
     if (error !== 0) return error;
     // struct nfqnl_msg_config_params is packed: 4 bytes and 1.
-    return this.#ask(fd, [
+    return this.#configure(fd, [
       [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5],
       [MASK, [FAIL_OPEN | WITH_UID]],
       [FLAGS, [FAIL_OPEN | WITH_UID]],
     ]);
   }
 
-  #ask(fd: number, attributes: readonly Attribute[]): number {
+  #configure(fd: number, attributes: readonly Attribute[]): number {
     this.#send(fd, CONFIG, NLM_F_REQUEST | NLM_F_ACK, attributes);
     const { base, words } = this.#loop.arena;
     const count = this.#libc.recv(fd, base + RECEIVE_AT, RECEIVE_BYTES, MSG_DONTWAIT);
@@ -162,29 +166,33 @@ export class HeldCalls implements Watcher {
         packet = readIpPacket(this.#loop.arena.bytes.subarray(at + 4, at + length));
       at += (length + 3) & ~3;
     }
-    if (id !== undefined) this.#take(id, packet, { isLocal, uid: isLocal ? uid : undefined });
+    if (id !== undefined) this.#onPacket(id, packet, { isLocal, uid: isLocal ? uid : undefined });
   }
 
-  #take(id: number, packet: PacketEnds | undefined, caller: Omit<HeldCall, "from" | "to">): void {
+  #onPacket(
+    id: number,
+    packet: PacketEnds | undefined,
+    caller: Omit<PendingConnect, "from" | "to">,
+  ): void {
     if (packet?.isFirst === false)
-      this.#judge(packet, (isDropped) => this.#decide(id, isDropped ? "silent" : "up"));
+      this.#evaluate(packet, (isDropped) => this.#decide(id, isDropped ? "silent" : "up"));
     else this.#hold(id, packet && { from: packet.from, to: packet.to, ...caller });
   }
 
-  #hold(id: number, call: HeldCall | undefined): void {
-    const answer = (standing: Standing): void => {
-      if (this.#waiting.delete(answer)) this.#decide(id, standing);
+  #hold(id: number, call: PendingConnect | undefined): void {
+    const resolve = (result: ConnectResult): void => {
+      if (this.#waiting.delete(resolve)) this.#decide(id, result);
     };
-    this.#waiting.add(answer);
-    if (call === undefined) answer("up");
-    else this.#onCall(call, answer);
+    this.#waiting.add(resolve);
+    if (call === undefined) resolve("up");
+    else this.#onCall(call, resolve);
   }
 
-  #decide(id: number, standing: Standing): void {
+  #decide(id: number, result: ConnectResult): void {
     if (this.#isClosed) return; // the kernel has dropped what waited
-    const verdict = standing === "silent" ? DROP : ACCEPT;
+    const verdict = result === "silent" ? DROP : ACCEPT;
     const mark =
-      standing === "refused" ? REFUSED_MARK : standing === "unreachable" ? UNREACHABLE_MARK : 0;
+      result === "refused" ? REFUSED_MARK : result === "unreachable" ? UNREACHABLE_MARK : 0;
     this.#send(this.#fd, VERDICT, NLM_F_REQUEST, [
       [VERDICT_HEAD, [verdict, id]],
       ...(mark === 0 ? [] : [[MARK, [mark]] as const]),
@@ -194,7 +202,7 @@ export class HeldCalls implements Watcher {
   /** Lets all held calls go on. Later ones pass without a question, or ask the next agent. */
   close(): void {
     if (this.#isClosed) return;
-    for (const answer of [...this.#waiting]) answer("up");
+    for (const resolve of [...this.#waiting]) resolve("up");
     this.#isClosed = true;
     if (this.#fd >= 0) this.#loop.closeLater(this.#fd);
   }

@@ -18,11 +18,15 @@ const refusal = (errno: number): Buffer => withErrno(2, errno);
 const done = (errno = 0): Buffer => withErrno(3, errno);
 
 /** The kernel gives these answers in turn, and the last one from then on. */
-function dumped(...answers: readonly (readonly Buffer[])[]) {
-  let asked = 0;
-  const found = dump(GET_CHAINS, "own", () => answers[Math.min(asked++, answers.length - 1)] ?? []);
+function dumped(...replies: readonly (readonly Buffer[])[]) {
+  let attempts = 0;
+  const found = dump(
+    GET_CHAINS,
+    "own",
+    () => replies[Math.min(attempts++, replies.length - 1)] ?? [],
+  );
   const names = found?.map((one) => Buffer.from(one.get(3)?.subarray(0, -1) ?? []).toString());
-  return { names, asked };
+  return { names, asked: attempts };
 }
 
 test("after a refusal, the rest of an earlier dump is not taken for the answer", () => {
@@ -46,9 +50,9 @@ test("a dump that is not whole gives no outline, unlike an empty one", () => {
 });
 
 test("a dump that a transaction interrupted is asked for again", () => {
-  const answers = [
+  const replies = [
     [chain("old", INTERRUPTED), done()],
     [chain("new"), done()],
   ];
-  expect(dumped(...answers)).toEqual({ names: ["new"], asked: 2 });
+  expect(dumped(...replies)).toEqual({ names: ["new"], asked: 2 });
 });

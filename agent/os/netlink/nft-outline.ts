@@ -42,7 +42,7 @@ const SOCKET_CGROUPV2 = 3;
 const COMMENT = 0;
 
 /** The kernel makes no datagram of a dump larger than this. */
-const ANSWER_BYTES = 32_768;
+const RESPONSE_BYTES = 32_768;
 const TRIES_MAX = 5;
 
 export interface TableOutline {
@@ -92,38 +92,40 @@ function baseOf(chain: Attributes): ChainBase | undefined {
 export function dump(
   type: number,
   table: string,
-  ask = askKernel,
+  query = queryKernel,
 ): readonly Attributes[] | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
-    const answers = ask(message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])));
+    const responses = query(
+      message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])),
+    );
     // What follows a refusal is the rest of an earlier dump.
-    if (answers.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
-    const last = answers.at(-1);
+    if (responses.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
+    const last = responses.at(-1);
     const isWhole = last?.readUInt16LE(4) === NLMSG_DONE && last.readInt32LE(ERRNO_AT) === 0;
     if (!isWhole) return undefined;
-    if (answers.some((one) => (one.readUInt16LE(6) & NLM_F_DUMP_INTR) !== 0)) continue;
-    const all = answers.slice(0, -1).map((one) => attributesIn(one, HEADER_BYTES));
+    if (responses.some((one) => (one.readUInt16LE(6) & NLM_F_DUMP_INTR) !== 0)) continue;
+    const all = responses.slice(0, -1).map((one) => attributesIn(one, HEADER_BYTES));
     return all.filter((one) => textOf(one.get(TABLE)) === table); // not every kernel filters
   }
   return undefined;
 }
 
 /** All messages of the answer. The kernel queues each datagram of a dump within the call before it, so an empty queue is the end. */
-function askKernel(question: Buffer): readonly Buffer[] {
+function queryKernel(request: Buffer): readonly Buffer[] {
   const libc = openLibc();
   if (fd < 0) fd = openNetfilter(libc);
   if (fd < 0) return [];
-  arena ??= mapArena(ANSWER_BYTES);
-  arena.bytes.set(question);
-  libc.send(fd, arena.base, question.length, MSG_DONTWAIT);
-  const answers: Buffer[] = [];
+  arena ??= mapArena(RESPONSE_BYTES);
+  arena.bytes.set(request);
+  libc.send(fd, arena.base, request.length, MSG_DONTWAIT);
+  const responses: Buffer[] = [];
   for (;;) {
-    const count = libc.recv(fd, arena.base, ANSWER_BYTES, MSG_DONTWAIT);
-    if (count <= 0) return answers;
+    const count = libc.recv(fd, arena.base, RESPONSE_BYTES, MSG_DONTWAIT);
+    if (count <= 0) return responses;
     const bytes = Buffer.from(arena.bytes.subarray(0, count));
     for (let at = 0; at + HEADER_BYTES <= count; ) {
       const length = Math.max(HEADER_BYTES, bytes.readUInt32LE(at));
-      answers.push(bytes.subarray(at, at + length));
+      responses.push(bytes.subarray(at, at + length));
       at += (length + 3) & ~3;
     }
   }

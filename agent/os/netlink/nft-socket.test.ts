@@ -22,8 +22,8 @@ privilegedTest(
   "several counters are read by one question, the first one too, and a missing one is told",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
-    const words = ["-n", "sh", "-c", run, process.execPath, SCRIPT];
-    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    const args = ["-n", "sh", "-c", run, process.execPath, SCRIPT];
+    const { stdout, stderr } = spawnSync("unshare", args, { input: TABLE, encoding: "utf8" });
     expect([stdout.trim(), stderr]).toEqual(["[[3,-,5],[3,-,5],2]", ""]);
   },
 );
@@ -52,8 +52,8 @@ privilegedTest(
   "the fingerprint changes with others' transactions, with counters and with ipsets, and with nothing else",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
-    const words = ["-n", "sh", "-c", run, process.execPath, FINGERPRINTS];
-    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    const args = ["-n", "sh", "-c", run, process.execPath, FINGERPRINTS];
+    const { stdout, stderr } = spawnSync("unshare", args, { input: TABLE, encoding: "utf8" });
     expect(stderr).toBe("");
     expect(JSON.parse(stdout)).toEqual({
       ...{ nothing: false, ownTransaction: false, otherSet: false },
@@ -80,8 +80,8 @@ console.log(JSON.stringify(states.map(([state, isDormant]) => [states.findIndex(
 privilegedTest(
   "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is told",
   () => {
-    const words = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];
-    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    const args = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];
+    const { stdout, stderr } = spawnSync("unshare", args, { input: TABLE, encoding: "utf8" });
     expect(stderr).toBe("");
     expect(JSON.parse(stdout)).toEqual([
       ...[0, 0, 2, 3, 4, 5, 6].map((n) => [n, false]),

@@ -27,7 +27,7 @@ const CHAIN_STATE = [4, 5, 6, 7];
 const FAMILY = { inet: 1, ip: 2, ip6: 10 } as const;
 
 const MEMORY_BYTES = 8_192;
-const ANSWER_AT = 1_024;
+const RESPONSE_AT = 1_024;
 const REST_BYTES = 64;
 const REST_AT = MEMORY_BYTES - REST_BYTES;
 const HEADER_BYTES = 20;
@@ -35,7 +35,7 @@ const HEADER_BYTES = 20;
 type Attribute = readonly [type: number, value: string | number | Uint8Array];
 
 /** Where a chain or a counter is, as nft writes it. */
-export interface NftPlace {
+export interface NftObject {
   readonly family: keyof typeof FAMILY;
   readonly table: string;
   readonly name: string;
@@ -58,17 +58,17 @@ function open(): Opened {
 export class NftSocket {
   /** Opened by the first question, which comes after traffic flows. */
   #opened: Opened | undefined;
-  readonly #questions = new WeakMap<NftPlace, Uint8Array>();
+  readonly #requests = new WeakMap<NftObject, Uint8Array>();
 
   /** Packets that each of these named counters has seen; undefined: it is not there, or may not be read. `counters`: 8 at most. */
-  packets(counters: readonly NftPlace[]): readonly (number | undefined)[] {
+  packets(counters: readonly NftObject[]): readonly (number | undefined)[] {
     this.#opened ??= open();
     const { libc, arena, fd } = this.#opened;
-    const questions = counters.map((one) => this.#questions.get(one) ?? this.#questionFor(one));
+    const requests = counters.map((one) => this.#requests.get(one) ?? this.#requestFor(one));
     let end = 0;
-    for (const question of questions) {
-      arena.bytes.set(question, end);
-      end += question.length;
+    for (const request of requests) {
+      arena.bytes.set(request, end);
+      end += request.length;
     }
     const isSent = libc.send(fd, arena.base, end, MSG_DONTWAIT) === end;
     return counters.map(() => {
@@ -78,7 +78,7 @@ export class NftSocket {
     });
   }
 
-  #questionFor(counter: NftPlace): Uint8Array {
+  #requestFor(counter: NftObject): Uint8Array {
     const { family, table, name } = counter;
     const opened = this.#opened as Opened;
     const attributes: Attribute[] = [
@@ -86,52 +86,52 @@ export class NftSocket {
       [2, name],
       [3, OBJECT_IS_COUNTER],
     ];
-    const question = opened.arena.bytes.slice(0, write(opened, GET_OBJECT, family, attributes));
-    this.#questions.set(counter, question);
-    return question;
+    const request = opened.arena.bytes.slice(0, write(opened, GET_OBJECT, family, attributes));
+    this.#requests.set(counter, request);
+    return request;
   }
 
   /** A quota that is used up reports that once; now it will again. */
-  resetQuota({ family, table, name }: NftPlace): void {
+  resetQuota({ family, table, name }: NftObject): void {
     const attributes: Attribute[] = [
       [1, table],
       [2, name],
       [3, OBJECT_IS_QUOTA],
     ];
-    this.#ask(GET_OBJECT_AND_RESET, family, attributes);
+    this.#query(GET_OBJECT_AND_RESET, family, attributes);
   }
 
   /** A text that changes with a chain's type, hook, priority and policy, and with the number of rules that it holds and is entered by.
    *  Undefined: there is no such chain. */
-  chainState({ family, table, name }: NftPlace): string | undefined {
+  chainState({ family, table, name }: NftObject): string | undefined {
     const attributes: Attribute[] = [
       [1, table],
       [3, name],
     ];
-    const answer = this.#ask(GET_CHAIN, family, attributes);
-    if (answer === undefined) return undefined;
+    const response = this.#query(GET_CHAIN, family, attributes);
+    if (response === undefined) return undefined;
     return CHAIN_STATE.map((type) => {
-      const value = this.#find(answer, type);
+      const value = this.#find(response, type);
       return value && this.#opened?.arena.bytes.subarray(value.start, value.end).join();
     }).join(" ");
   }
 
   /** `table`: of family inet. False if there is no such table. */
   isDormant(table: string): boolean {
-    const value = this.#find(this.#ask(GET_TABLE, "inet", [[1, table]]), 2);
+    const value = this.#find(this.#query(GET_TABLE, "inet", [[1, table]]), 2);
     const flags = value && this.#opened?.view.getUint32(value.start);
     return ((flags ?? 0) & TABLE_IS_DORMANT) !== 0;
   }
 
   /** How many transactions changed the kernel's tables, everybody's. Undefined: this may not be asked. */
   generation(): number | undefined {
-    const generation = this.#find(this.#ask(GET_GENERATION, "inet", []), 1);
+    const generation = this.#find(this.#query(GET_GENERATION, "inet", []), 1);
     return generation && this.#opened?.view.getUint32(generation.start);
   }
 
   /** How many elements an ipset has; undefined: there is no such set. */
   elementsOfIpset(name: string): number | undefined {
-    const data = this.#find(this.#ask(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP), 7);
+    const data = this.#find(this.#query(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP), 7);
     const elements = data && this.#find(data, 24);
     return elements && this.#opened?.view.getUint32(elements.start);
   }
@@ -139,30 +139,30 @@ export class NftSocket {
   /** Returns a function that hashes the answers of generation(), packets() and elementsOfIpset() without parsing them. It leaves `own` transactions
    *  out of the generation, and returns undefined if the kernel does not answer. `counters`: 8 at most. */
   fingerprint(
-    counters: readonly NftPlace[],
+    counters: readonly NftObject[],
     ipsets: readonly string[],
   ): (own: number) => number | undefined {
     this.#opened ??= open();
     const opened = this.#opened;
     const { arena } = opened;
-    const question = (type: number, family: "ip" | "inet", rest: Attribute[], flags = 0) =>
+    const request = (type: number, family: "ip" | "inet", rest: Attribute[], flags = 0) =>
       arena.bytes.slice(0, write(opened, type, family, rest, flags));
-    const generation = question(GET_GENERATION, "inet", []);
+    const generation = request(GET_GENERATION, "inet", []);
     // The kernel answers many questions of one datagram, but only one that lists something.
     const datagrams = [
-      Buffer.concat([generation, ...counters.map((one) => this.#questionFor(one))]),
-      ...ipsets.map((name) => question(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP)),
+      Buffer.concat([generation, ...counters.map((one) => this.#requestFor(one))]),
+      ...ipsets.map((name) => request(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP)),
     ];
     return (own) => {
       let hash: number | undefined;
       for (let i = 0; i < datagrams.length; i++)
-        hash = hashAnswers(opened, datagrams[i] as Uint8Array, hash, own);
+        hash = hashResponses(opened, datagrams[i] as Uint8Array, hash, own);
       return hash;
     };
   }
 
   /** The attributes of the answer, which is there when send() returns. */
-  #ask(
+  #query(
     type: number,
     family: keyof typeof FAMILY,
     attributes: readonly Attribute[],
@@ -172,22 +172,22 @@ export class NftSocket {
     const { libc, arena, view, fd } = this.#opened;
     const end = write(this.#opened, type, family, attributes, flags);
     if (libc.send(fd, arena.base, end, MSG_DONTWAIT) !== end) return undefined;
-    const answer = this.#receive(this.#opened);
+    const response = this.#receive(this.#opened);
     for (let isOver = flags === 0; !isOver; ) {
       const bytes = libc.recv(fd, arena.base + REST_AT, REST_BYTES, MSG_DONTWAIT);
       isOver = bytes <= 0 || view.getUint16(REST_AT + 4, true) === NLMSG_DONE;
     }
-    return answer;
+    return response;
   }
 
   #receive({ libc, arena, view, fd }: Opened): Span | undefined {
-    const bytes = libc.recv(fd, arena.base + ANSWER_AT, REST_AT - ANSWER_AT, MSG_DONTWAIT);
+    const bytes = libc.recv(fd, arena.base + RESPONSE_AT, REST_AT - RESPONSE_AT, MSG_DONTWAIT);
     if (bytes < HEADER_BYTES) return undefined;
-    const length = view.getUint32(ANSWER_AT, true);
-    const isError = view.getUint16(ANSWER_AT + 4, true) === NLMSG_ERROR;
+    const length = view.getUint32(RESPONSE_AT, true);
+    const isError = view.getUint16(RESPONSE_AT + 4, true) === NLMSG_ERROR;
     return isError || length > bytes
       ? undefined
-      : { start: ANSWER_AT + HEADER_BYTES, end: ANSWER_AT + length };
+      : { start: RESPONSE_AT + HEADER_BYTES, end: RESPONSE_AT + length };
   }
 
   #find(within: Span | undefined, wanted: number): Span | undefined {
@@ -215,22 +215,22 @@ const FNV_PRIME = 0x0100_0193;
 
 /** Sends the questions and hashes their answers (FNV-1a by words), without headers, which hold the generation. The answer about the generation
  *  starts the hash. */
-function hashAnswers(
+function hashResponses(
   { libc, arena, view, fd }: Opened,
-  questions: Uint8Array,
+  requests: Uint8Array,
   before: number | undefined,
   own: number,
 ): number | undefined {
-  const from = ANSWER_AT + HEADER_BYTES;
-  arena.bytes.set(questions);
-  libc.send(fd, arena.base, questions.length, MSG_DONTWAIT);
+  const from = RESPONSE_AT + HEADER_BYTES;
+  arena.bytes.set(requests);
+  libc.send(fd, arena.base, requests.length, MSG_DONTWAIT);
   for (let hash = before; ; ) {
-    const bytes = libc.recv(fd, arena.base + ANSWER_AT, REST_AT - ANSWER_AT, MSG_DONTWAIT);
+    const bytes = libc.recv(fd, arena.base + RESPONSE_AT, REST_AT - RESPONSE_AT, MSG_DONTWAIT);
     if (bytes <= 0) return hash;
-    if (view.getUint16(ANSWER_AT + 4, true) === NEW_GENERATION)
+    if (view.getUint16(RESPONSE_AT + 4, true) === NEW_GENERATION)
       hash = view.getUint32(from + 4) - own;
     else if (hash !== undefined)
-      for (let i = from >> 2; i < (ANSWER_AT + bytes) >> 2; i++)
+      for (let i = from >> 2; i < (RESPONSE_AT + bytes) >> 2; i++)
         hash = Math.imul(hash ^ (arena.words[i] as number), FNV_PRIME);
   }
 }
@@ -251,7 +251,7 @@ function write(
   attributes: readonly Attribute[],
   flags = 0,
 ): number {
-  arena.bytes.fill(0, 0, ANSWER_AT);
+  arena.bytes.fill(0, 0, RESPONSE_AT);
   view.setUint16(4, type, true);
   view.setUint16(6, NLM_F_REQUEST | flags, true);
   view.setUint8(16, FAMILY[family]);

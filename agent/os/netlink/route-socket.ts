@@ -37,7 +37,7 @@ export class RouteSocket {
 function countRoutes(socket: Rtnetlink, family: number, table: number): number {
   let ours = 0;
   const head = headOf(family, ROUTE_PROTOCOL);
-  socket.ask({ type: RTM_GETROUTE, isDump: true, head, attribute: [RTA_TABLE, table] }, (at) => {
+  socket.query({ type: RTM_GETROUTE, isDump: true, head, attribute: [RTA_TABLE, table] }, (at) => {
     if (socket.bytes[at + PROTOCOL_AT] === ROUTE_PROTOCOL) ours++;
   });
   return ours;
@@ -47,7 +47,7 @@ function countRoutes(socket: Rtnetlink, family: number, table: number): number {
 function countRules(socket: Rtnetlink, family: number): [ours: number, first: number] {
   const { view, bytes } = socket;
   let [ours, first] = [0, DNS_TABLE + 1];
-  socket.ask({ type: RTM_GETRULE, isDump: true, head: headOf(family) }, (headAt, attributes) => {
+  socket.query({ type: RTM_GETRULE, isDump: true, head: headOf(family) }, (headAt, attributes) => {
     const found = attributes();
     const byteOf = (type: number): number => bytes[found.get(type) ?? -1] ?? 0;
     const priorityAt = found.get(FRA_PRIORITY);

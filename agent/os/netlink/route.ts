@@ -20,8 +20,8 @@ const TYPE_AT = HEADER_BYTES + 7;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
 const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
-const ANSWER_AT = ARGUMENTS_AT + 2_048;
-const ANSWER_BYTES = 1_024;
+const RESPONSE_AT = ARGUMENTS_AT + 2_048;
+const RESPONSE_BYTES = 1_024;
 
 /** False also where the kernel knows no way at all. `mark`: for what carries it. Costs four system calls. */
 export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
@@ -34,11 +34,11 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
       "the kernel gives no netlink socket: do the agent's limits or its unit forbid AF_NETLINK?",
     );
   libc.send(fd, loop.at(REQUEST_AT), length, 0);
-  const count = libc.recv(fd, loop.at(ANSWER_AT), ANSWER_BYTES, 0); // it answers within send()
+  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // it answers within send()
   libc.close(fd);
   if (count < MESSAGE_BYTES) return false;
-  const type = arena.words[(ANSWER_AT >> 2) + 1] as number;
-  return (type & 0xffff) === RTM_NEWROUTE && arena.bytes[ANSWER_AT + TYPE_AT] === RTN_LOCAL;
+  const type = arena.words[(RESPONSE_AT >> 2) + 1] as number;
+  return (type & 0xffff) === RTM_NEWROUTE && arena.bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL;
 }
 
 /** Its length; 0: the text is no address. */

@@ -14,11 +14,11 @@ const NLMSG_ERROR = 2;
 const NLMSG_DONE = 3;
 
 const HEADER_BYTES = 16;
-const ANSWER_AT = 256;
+const RESPONSE_AT = 256;
 /** At least a page, or the kernel could not send one large message. */
-const ANSWER_BYTES = 8_192;
+const RESPONSE_BYTES = 8_192;
 
-export interface Question {
+export interface RtnetlinkRequest {
   readonly type: number;
   readonly isDump: boolean;
   /** The bytes of the struct that precedes the attributes, in the question and in its answers. A multiple of 4. */
@@ -28,11 +28,11 @@ export interface Question {
 }
 
 /** Offsets are into `Rtnetlink.view`, and are valid during the call. `attributes`: where each value begins, by type. */
-export type OnAnswer = (headAt: number, attributes: () => ReadonlyMap<number, number>) => void;
+export type OnResponse = (headAt: number, attributes: () => ReadonlyMap<number, number>) => void;
 
 export class Rtnetlink {
   readonly #libc = openLibc();
-  readonly #arena = mapArena(ANSWER_AT + ANSWER_BYTES);
+  readonly #arena = mapArena(RESPONSE_AT + RESPONSE_BYTES);
   readonly #fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_ROUTE);
   readonly view = new DataView(this.#arena.buffer);
   readonly bytes = this.#arena.bytes;
@@ -43,12 +43,12 @@ export class Rtnetlink {
   }
 
   /** A question that the kernel refuses has no answers. */
-  ask({ type, isDump, head, attribute }: Question, onAnswer: OnAnswer): void {
+  query({ type, isDump, head, attribute }: RtnetlinkRequest, onResponse: OnResponse): void {
     const { view } = this;
     const { base, words } = this.#arena;
     const attributeAt = HEADER_BYTES + head.length;
     const length = attributeAt + (attribute === undefined ? 0 : 8);
-    words.fill(0, 0, ANSWER_AT >> 2);
+    words.fill(0, 0, RESPONSE_AT >> 2);
     view.setUint32(0, length, true);
     view.setUint16(4, type, true);
     view.setUint16(6, NLM_F_REQUEST | (isDump ? NLM_F_DUMP : 0), true);
@@ -57,19 +57,19 @@ export class Rtnetlink {
       words.set([8 | (attribute[0] << 16), attribute[1]], attributeAt >> 2);
     if (this.#libc.send(this.#fd, base, length, MSG_DONTWAIT) !== length) return;
     for (let isOver = false; !isOver; ) {
-      const bytes = this.#libc.recv(this.#fd, base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
-      isOver = bytes <= 0 || this.#read(ANSWER_AT + bytes, head.length, onAnswer) || !isDump;
+      const bytes = this.#libc.recv(this.#fd, base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
+      isOver = bytes <= 0 || this.#read(RESPONSE_AT + bytes, head.length, onResponse) || !isDump;
     }
   }
 
   /** True: these were the last answers. */
-  #read(end: number, headBytes: number, onAnswer: OnAnswer): boolean {
-    for (let at = ANSWER_AT; at + HEADER_BYTES <= end; ) {
+  #read(end: number, headBytes: number, onResponse: OnResponse): boolean {
+    for (let at = RESPONSE_AT; at + HEADER_BYTES <= end; ) {
       const length = this.view.getUint32(at, true);
       const type = this.view.getUint16(at + 4, true);
       if (type === NLMSG_DONE || type === NLMSG_ERROR || length < HEADER_BYTES) return true;
       const [headAt, messageEnd] = [at + HEADER_BYTES, Math.min(at + length, end)];
-      onAnswer(headAt, () => this.#attributes(headAt + headBytes, messageEnd));
+      onResponse(headAt, () => this.#attributes(headAt + headBytes, messageEnd));
       at += (length + 3) & ~3;
     }
     return false;

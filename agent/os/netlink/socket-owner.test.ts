@@ -28,8 +28,8 @@ for (const address of ["127.0.0.1", "::1"]) {
 
     if (isRoot) {
       const second = next();
-      const words = ["-e", DIAL, `${port}`, address];
-      const child = spawn("node", words, { uid: OTHER_UID, stdio: "ignore" });
+      const args = ["-e", DIAL, `${port}`, address];
+      const child = spawn("node", args, { uid: OTHER_UID, stdio: "ignore" });
       const theirs = await second;
       expect(ownerOf(loop, { address, port: theirs.remotePort ?? 0 }, to)).toBe(OTHER_UID);
       theirs.destroy();

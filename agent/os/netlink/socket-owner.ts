@@ -24,8 +24,8 @@ const LISTEN = 10;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
 const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
-const ANSWER_AT = ARGUMENTS_AT + 2_048;
-const ANSWER_BYTES = 1_024;
+const RESPONSE_AT = ARGUMENTS_AT + 2_048;
+const RESPONSE_BYTES = 1_024;
 
 /** The uid behind the client's end of a connection that began at `from` and was going `to`; undefined: the kernel does not know (any more),
  *  or the redirect changed its port on the way.
@@ -35,11 +35,11 @@ export function ownerOf(
   from: OriginalDestination,
   to: OriginalDestination,
 ): number | undefined {
-  if (!ask(loop, IPPROTO_TCP, from, to)) return undefined;
+  if (!query(loop, IPPROTO_TCP, from, to)) return undefined;
   const { words } = loop.arena;
   // Without an inode the socket is closed, and its uid says 0.
-  if (words[(ANSWER_AT + INODE_AT) >> 2] === 0) return undefined;
-  return (words[(ANSWER_AT + UID_AT) >> 2] as number) >>> 0;
+  if (words[(RESPONSE_AT + INODE_AT) >> 2] === 0) return undefined;
+  return (words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0;
 }
 
 /** Whether a TCP socket of this host has these two ends; one that listens may answer for it. Costs as much. */
@@ -49,7 +49,8 @@ export function isConnected(
   peer: OriginalDestination,
 ): boolean {
   return (
-    ask(loop, IPPROTO_TCP, own, peer) && loop.arena.bytes[ANSWER_AT + HEADER_BYTES + 1] !== LISTEN
+    query(loop, IPPROTO_TCP, own, peer) &&
+    loop.arena.bytes[RESPONSE_AT + HEADER_BYTES + 1] !== LISTEN
   );
 }
 
@@ -60,13 +61,13 @@ export function listensEverywhere(
   from: OriginalDestination,
   to: OriginalDestination,
 ): boolean {
-  if (!ask(loop, IPPROTO_UDP, from, to)) return false;
-  const first = (ANSWER_AT + BOUND_AT) >> 2;
+  if (!query(loop, IPPROTO_UDP, from, to)) return false;
+  const first = (RESPONSE_AT + BOUND_AT) >> 2;
   return loop.arena.words.subarray(first, first + 4).every((word) => word === 0);
 }
 
 /** False: the kernel knows no such socket. */
-function ask(
+function query(
   loop: Loop,
   protocol: number,
   from: OriginalDestination,
@@ -77,9 +78,9 @@ function ask(
   const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
   if (fd < 0) return false;
   libc.send(fd, loop.at(REQUEST_AT), REQUEST_BYTES, 0);
-  const count = libc.recv(fd, loop.at(ANSWER_AT), ANSWER_BYTES, 0); // it answers within send()
+  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // it answers within send()
   libc.close(fd);
-  const type = (arena.words[(ANSWER_AT >> 2) + 1] as number) & 0xffff;
+  const type = (arena.words[(RESPONSE_AT >> 2) + 1] as number) & 0xffff;
   return count >= INODE_AT + 4 && type === SOCK_DIAG_BY_FAMILY;
 }
 

@@ -13,7 +13,7 @@ import { flushDirectory } from "../files/flush-directory.ts";
 
 export type BuildLink = "pinned" | "previous" | "trial" | "unproven";
 
-export interface BuildPlaces {
+export interface BuildDirs {
   readonly stateDir: string;
   /** Default: /usr/libexec/ironmesh. */
   readonly root?: string;
@@ -23,8 +23,8 @@ const ROOT = "/usr/libexec/ironmesh";
 const PACKAGED_EXECUTABLE = "/usr/bin/meshctl";
 
 /** Returns undefined if `executable` belongs to no package. */
-export function findBuilds(places: BuildPlaces, executable: string): Builds | undefined {
-  const { root = ROOT, stateDir } = places;
+export function findBuilds(dirs: BuildDirs, executable: string): Builds | undefined {
+  const { root = ROOT, stateDir } = dirs;
   // An agent without a package starts its successor as /usr/bin/meshctl when the package takes over.
   const running =
     executable === PACKAGED_EXECUTABLE
@@ -79,7 +79,7 @@ export class Builds {
   }
 
   /** Differs between two trials of one build. Undefined: no trial runs. */
-  get trialId(): string | undefined {
+  get canaryId(): string | undefined {
     const found = lstatSync(this.#pathOf("trial"), { throwIfNoEntry: false });
     return found && `${found.ino} ${found.mtimeMs}`;
   }

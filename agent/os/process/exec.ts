@@ -2,7 +2,7 @@
 import type { Log } from "../../base/log.ts";
 import { readCgroupTable, type TableOutline } from "../netlink/nft-outline.ts";
 
-export interface Ran {
+export interface ExecResult {
   /** 127: there is no such program. */
   readonly code: number;
   readonly stdout: string;
@@ -16,11 +16,11 @@ export interface Feed {
   end(): Promise<void>;
   readonly isAlive: boolean;
   /** The last thing it complained about. */
-  readonly complaint: string;
+  readonly lastError: string;
 }
 
 export interface Runner {
-  run(argv: readonly string[], input?: string): Promise<Ran>;
+  run(argv: readonly string[], input?: string): Promise<ExecResult>;
   feed(argv: readonly string[]): Feed;
   /** Starts a program that outlives this process, with copies of these descriptors. */
   detach(argv: readonly string[], descriptors: readonly number[]): void;
@@ -42,8 +42,8 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     async run(argv, input) {
       const command = [...prefix, ...argv];
       if (!wantsPipe || input === undefined) {
-        const ran = await runProgram(command, input);
-        if (!WANTS_PIPE.test(ran.stderr)) return ran;
+        const result = await runProgram(command, input);
+        if (!WANTS_PIPE.test(result.stderr)) return result;
         wantsPipe = true;
       }
       return await runProgram([...BY_PIPE, ...command], input);
@@ -59,18 +59,18 @@ export const loggedRunner = (runner: Runner, log: Log): Runner => ({
   ...runner,
   async run(argv, input) {
     const startMs = performance.now();
-    const ran = await runner.run(argv, input);
+    const result = await runner.run(argv, input);
     log.debug("firewall program ran", {
       command: argv.join(" ").slice(0, 200),
-      code: ran.code,
+      code: result.code,
       ms: Math.round(performance.now() - startMs),
-      stderr: ran.stderr.slice(0, 200) || undefined,
+      stderr: result.stderr.slice(0, 200) || undefined,
     });
-    return ran;
+    return result;
   },
 });
 
-function runProgram(argv: readonly string[], input: string | undefined): Promise<Ran> {
+function runProgram(argv: readonly string[], input: string | undefined): Promise<ExecResult> {
   return new Promise((resolve) => {
     const [program = "", ...args] = argv;
     const { spawn } = process.getBuiltinModule("node:child_process"); // not before traffic flows
@@ -106,11 +106,11 @@ function feedProgram(argv: readonly string[]): Feed {
   const [program = "", ...args] = argv;
   const { spawn } = process.getBuiltinModule("node:child_process");
   const child = spawn(program, args, { stdio: ["pipe", "ignore", "pipe"], env: environment() });
-  const state = { isAlive: true, complaint: "" };
+  const state = { isAlive: true, lastError: "" };
   const closed = Promise.withResolvers<void>();
   child.on("error", (error) => {
     state.isAlive = false;
-    state.complaint = error.message;
+    state.lastError = error.message;
     closed.resolve();
   });
   child.on("close", () => {
@@ -121,7 +121,7 @@ function feedProgram(argv: readonly string[]): Feed {
     state.isAlive = false;
   });
   child.stderr.setEncoding("utf8").on("data", (text: string) => {
-    state.complaint = text.trim().slice(-300);
+    state.lastError = text.trim().slice(-300);
   });
   return {
     write(line) {
@@ -134,8 +134,8 @@ function feedProgram(argv: readonly string[]): Feed {
     get isAlive() {
       return state.isAlive;
     },
-    get complaint() {
-      return state.complaint;
+    get lastError() {
+      return state.lastError;
     },
   };
 }

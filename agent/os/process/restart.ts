@@ -13,7 +13,7 @@ const PAGE_BYTES = 4_096;
 /** `words` take the place of all that follows the program's name. `input` becomes standard input, in memory that only this process and
  *  root can open; `name` is how /proc/PID/fd/0 calls it. Returns only if it cannot be done. */
 export function restartWith(
-  words: readonly string[],
+  args: readonly string[],
   input: { readonly name: string; readonly text: string },
 ): void {
   if (!existsSync(ARGUMENTS)) return; // without /proc nobody else reads them either
@@ -24,7 +24,7 @@ export function restartWith(
     input.name,
     process.execPath,
     ...own,
-    ...words,
+    ...args,
   ];
   const memory = inMemory([text, name, path, ...command]);
   keepDescriptors();

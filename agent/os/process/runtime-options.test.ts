@@ -31,7 +31,7 @@ const kept = [3, 4, 9].map((fd) => readlinkSync("/proc/self/fd/" + fd));
 console.log(JSON.stringify({ pid: process.pid, words: process.argv.slice(2), started, env: process.env, kept }));
 `;
 
-interface Told {
+interface ProcessState {
   readonly pid: number;
   readonly words: readonly string[];
   readonly started: readonly string[];
@@ -54,14 +54,14 @@ test("a process starts anew as itself, with all that it was given, and hands no 
     encoding: "utf8",
   });
   rmSync(directory, { recursive: true });
-  const told = JSON.parse(child.stdout) as Told;
-  expect(told.pid).toBe(child.pid);
-  expect(told.words).toEqual(["one", "", "two words"]);
-  expect(told.kept).toEqual([script, script, script]);
+  const state = JSON.parse(child.stdout) as ProcessState;
+  expect(state.pid).toBe(child.pid);
+  expect(state.words).toEqual(["one", "", "two words"]);
+  expect(state.kept).toEqual([script, script, script]);
   for (const [name, value] of Object.entries({ ...RUNTIME_OPTIONS, ...env }))
-    expect(told.started).toContain(`${name}=${value}`);
-  expect(told.env).toMatchObject(env as Record<string, string>);
-  expect(Object.keys(told.env).filter((name) => /BUN_JSC|IRONMESH/.test(name))).toEqual([]);
+    expect(state.started).toContain(`${name}=${value}`);
+  expect(state.env).toMatchObject(env as Record<string, string>);
+  expect(Object.keys(state.env).filter((name) => /BUN_JSC|IRONMESH/.test(name))).toEqual([]);
 });
 
 test("the main thread's functions are compiled later", () => {

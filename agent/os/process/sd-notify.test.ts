@@ -36,8 +36,8 @@ for (const kind of ["path", "abstract"]) {
     const address = kind === "path" ? join(directory, "n") : `@im-notify-${process.pid}`;
     const { next, end } = manager(address);
     const notifier = new Notifier(address);
-    expect(notifier.tell(["READY=1", "STATUS=version 3"])).toBe(true);
-    expect(notifier.tell(["WATCHDOG=1"])).toBe(true);
+    expect(notifier.notify(["READY=1", "STATUS=version 3"])).toBe(true);
+    expect(notifier.notify(["WATCHDOG=1"])).toBe(true);
     expect(next()).toEqual({ text: "READY=1\nSTATUS=version 3", fd: -1 });
     expect(next()).toEqual({ text: "WATCHDOG=1", fd: -1 });
     end();
@@ -50,7 +50,7 @@ test("a listener that is stored arrives as itself", () => {
   const { next, end } = manager(address);
   const listener = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
   const { fd } = listener as unknown as { fd: number };
-  expect(new Notifier(address).tell(["FDSTORE=1", "FDNAME=im"], fd)).toBe(true);
+  expect(new Notifier(address).notify(["FDSTORE=1", "FDNAME=im"], fd)).toBe(true);
   const got = next();
   expect(got.text).toBe("FDSTORE=1\nFDNAME=im");
   expect(readlinkSync(`/proc/self/fd/${got.fd}`)).toBe(readlinkSync(`/proc/self/fd/${fd}`));
@@ -60,8 +60,8 @@ test("a listener that is stored arrives as itself", () => {
 });
 
 test("a manager that is not there, and a text too long for one datagram, are told by false", () => {
-  expect(new Notifier("/nowhere/notify").tell(["READY=1"])).toBe(false);
-  expect(new Notifier("/nowhere/notify").tell([`STATUS=${"x".repeat(4_000)}`])).toBe(false);
+  expect(new Notifier("/nowhere/notify").notify(["READY=1"])).toBe(false);
+  expect(new Notifier("/nowhere/notify").notify([`STATUS=${"x".repeat(4_000)}`])).toBe(false);
 });
 
 test("what the manager said is for this process alone, and leaves the environment", () => {
@@ -77,17 +77,17 @@ test("what the manager said is for this process alone, and leaves the environmen
   expect(openServiceManager({ ...env }, 7)).toEqual({
     notifySocket: "@here",
     watchdogMs: 5_000,
-    kept: [],
+    stored: [],
   });
   const left = { ...env };
-  expect(openServiceManager(left, 9)).toMatchObject({ watchdogMs: undefined, kept: [] });
+  expect(openServiceManager(left, 9)).toMatchObject({ watchdogMs: undefined, stored: [] });
   expect(left as Record<string, string>).toEqual({ PATH: "/bin" });
   expect(
     openServiceManager({ NOTIFY_SOCKET: "here", LISTEN_PID: "9", LISTEN_FDS: "-1" }, 9),
   ).toEqual({
     notifySocket: undefined,
     watchdogMs: undefined,
-    kept: [],
+    stored: [],
   });
 });
 
@@ -95,7 +95,10 @@ test("descriptors that were kept come with their names, and are not inherited by
   const server = createServer();
   server.listen(0, "127.0.0.1");
   // Numbers from 3 on are this test process's own; they are only flagged, which the runtime does anyway.
-  const { kept } = openServiceManager({ LISTEN_PID: "9", LISTEN_FDS: "1", LISTEN_FDNAMES: "x" }, 9);
+  const { stored: kept } = openServiceManager(
+    { LISTEN_PID: "9", LISTEN_FDS: "1", LISTEN_FDNAMES: "x" },
+    9,
+  );
   expect(kept).toEqual([{ fd: 3, name: "x" }]);
   const flags = /flags:\s+(\d+)/.exec(readFileSync("/proc/self/fdinfo/3", "utf8"))?.[1] ?? "0";
   expect(Number.parseInt(flags, 8) & 0o2000000).toBe(0o2000000);

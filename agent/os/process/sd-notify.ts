@@ -26,16 +26,16 @@ export interface ServiceManager {
   /** It wants a sign of life at least this often; undefined: it does not watch. */
   readonly watchdogMs: number | undefined;
   /** Descriptors it kept for us, with the names they were stored under. */
-  readonly kept: readonly KeptDescriptor[];
+  readonly stored: readonly NamedDescriptor[];
 }
 
-export interface KeptDescriptor {
+export interface NamedDescriptor {
   readonly fd: number;
   readonly name: string;
 }
 
 const FIRST_FD = 3;
-const KEPT_MAX = 65_536;
+const STORED_MAX = 65_536;
 
 /** Reads the manager's words and takes them out of the environment: they are ours, not our children's. Descriptors it passed are
  *  closed on exec from here on. */
@@ -45,29 +45,29 @@ export function openServiceManager(env: Environment, pid: number): ServiceManage
   const manager = {
     notifySocket: notifySocketOf(env["NOTIFY_SOCKET"]),
     watchdogMs: watchdogUs >= 1_000 ? watchdogUs / 1_000 : undefined,
-    kept: keptOf(env, pid),
+    stored: storedDescriptorsOf(env, pid),
   };
   for (const name of Object.keys(env))
     if (/^(?:NOTIFY_SOCKET|WATCHDOG_(?:PID|USEC)|LISTEN_(?:PID|FDS|FDNAMES))$/.test(name))
       delete env[name];
-  if (manager.kept.length > 0) {
+  if (manager.stored.length > 0) {
     const libc = openLibc();
-    for (const { fd } of manager.kept) libc.fcntl(fd, F_SETFD, FD_CLOEXEC);
+    for (const { fd } of manager.stored) libc.fcntl(fd, F_SETFD, FD_CLOEXEC);
   }
   return manager;
 }
 
 /** What the manager kept for the process with this id. */
-function keptOf(env: Environment, pid: number): readonly KeptDescriptor[] {
+function storedDescriptorsOf(env: Environment, pid: number): readonly NamedDescriptor[] {
   if (Number(env["LISTEN_PID"]) !== pid) return [];
   const count = Number(env["LISTEN_FDS"] ?? 0);
-  if (!Number.isInteger(count) || count < 1 || count > KEPT_MAX) return [];
+  if (!Number.isInteger(count) || count < 1 || count > STORED_MAX) return [];
   const names = (env["LISTEN_FDNAMES"] ?? "").split(":");
   return Array.from({ length: count }, (_, i) => ({ fd: FIRST_FD + i, name: names[i] ?? "" }));
 }
 
 /** What a successor of this process needs to speak with the same manager. */
-export const managerWords = ({
+export const managerEnv = ({
   notifySocket,
   watchdogMs,
 }: ServiceManager): Readonly<Record<string, string>> => ({
@@ -118,7 +118,7 @@ export class Notifier {
 
   /** One datagram of assignments (`READY=1`), perhaps with a descriptor, which the manager gets a duplicate of. False: it did not
    *  get there, and whoever needs it says so. */
-  tell(assignments: readonly string[], fd?: number): boolean {
+  notify(assignments: readonly string[], fd?: number): boolean {
     const text = Buffer.from(assignments.join("\n"));
     if (text.length > TEXT_BYTES_MAX) return false;
     const { bytes } = this.#arena;

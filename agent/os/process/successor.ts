@@ -7,7 +7,7 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import { openLibrary } from "../sys/ffi.ts";
 import { isBun } from "../sys/runtime.ts";
-import type { KeptDescriptor } from "./sd-notify.ts";
+import type { NamedDescriptor } from "./sd-notify.ts";
 
 /** Names of what was passed, in the order of their numbers. */
 const NAMES = "IRONMESH_HANDED_OVER";
@@ -23,7 +23,7 @@ const FD_CLOEXEC = 1;
 const EXECUTABLE = process.execPath;
 
 /** Tells a successor that it runs on trial, and for how many milliseconds (agent/control/upgrade/build-switch.ts). */
-const TRIAL = "IRONMESH_TRIAL_MS";
+const CANARY = "IRONMESH_TRIAL_MS";
 
 /** The secret by which callers are hashed. Generations share it, so that they can add up a caller's connections. */
 const SEED = "IRONMESH_CALLER_SEED";
@@ -31,7 +31,7 @@ const SEED = "IRONMESH_CALLER_SEED";
 /** Another build than the one at this process's own path. */
 export interface SuccessorTarget {
   readonly executable: string;
-  readonly trialMs?: number;
+  readonly canaryMs?: number;
 }
 
 interface SuccessorOptions {
@@ -44,12 +44,12 @@ interface SuccessorOptions {
 
 /** Resolves to the new process's id once it serves, or to why it does not. `words`: behind the executable's name. */
 export function startSuccessor(
-  words: readonly string[],
-  sockets: readonly KeptDescriptor[],
+  args: readonly string[],
+  sockets: readonly NamedDescriptor[],
   { withinMs, env, seed, onTakesRelays }: SuccessorOptions,
-  { executable, trialMs }: SuccessorTarget = { executable: EXECUTABLE },
+  { executable, canaryMs }: SuccessorTarget = { executable: EXECUTABLE },
 ): Promise<Result<number, string>> {
-  const trial = trialMs === undefined ? {} : { [TRIAL]: `${trialMs}` };
+  const canaryEnv = canaryMs === undefined ? {} : { [CANARY]: `${canaryMs}` };
   if (!isBun) {
     return Promise.resolve(err("under Deno an agent cannot be upgraded in place: restart it"));
   }
@@ -58,12 +58,12 @@ export function startSuccessor(
   }
   return new Promise((resolve) => {
     const { spawn } = process.getBuiltinModule("node:child_process"); // not at the start
-    const child = spawn(executable, [...scriptOf(), ...words], {
+    const child = spawn(executable, [...scriptOf(), ...args], {
       stdio: ["ignore", 1, 2, "ipc", ...sockets.map(({ fd }) => fd)],
       env: {
         ...process.env,
         ...env,
-        ...trial,
+        ...canaryEnv,
         [SEED]: seed?.join() ?? "",
         [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
       },
@@ -100,17 +100,17 @@ const scriptOf = (): readonly string[] =>
 export const ownCommand = (): readonly string[] => [EXECUTABLE, ...scriptOf()];
 
 export interface Predecessor {
-  readonly sockets: readonly KeptDescriptor[];
+  readonly sockets: readonly NamedDescriptor[];
   /** Undefined: this process is not on trial. */
-  readonly trialMs: number | undefined;
+  readonly canaryMs: number | undefined;
   /** Undefined: the predecessor is older. */
   readonly seed: readonly [number, number] | undefined;
   /** From now on connections are ours alone. */
-  tellServing(takesRelays: boolean): void;
+  notifyServing(takesRelays: boolean): void;
 }
 
 /** What the agent that started this process passed on; empty: no agent did. */
-function handedSockets(): readonly KeptDescriptor[] {
+function handedSockets(): readonly NamedDescriptor[] {
   const text = process.env[NAMES];
   if (text === undefined || process.send === undefined) return [];
   const names: unknown = JSON.parse(text);
@@ -125,8 +125,8 @@ export function findPredecessor(): Predecessor | undefined {
   const isSuccessor = process.env[NAMES] !== undefined && process.send !== undefined;
   const sockets = handedSockets();
   delete process.env[NAMES]; // our own children are no successors
-  const trialMs = Number(process.env[TRIAL]) || undefined;
-  delete process.env[TRIAL];
+  const canaryMs = Number(process.env[CANARY]) || undefined;
+  delete process.env[CANARY];
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
   if (!isSuccessor) return undefined;
@@ -135,9 +135,9 @@ export function findPredecessor(): Predecessor | undefined {
   for (const { fd } of sockets) fcntl(fd, F_SETFD, FD_CLOEXEC);
   return {
     sockets,
-    trialMs,
+    canaryMs,
     seed: low === undefined ? undefined : [Number(low), Number(high)],
-    tellServing: (takesRelays) => {
+    notifyServing: (takesRelays) => {
       if (takesRelays) process.send?.(TAKES_RELAYS);
       process.send?.(SERVING); // the parent ends the channel
     },

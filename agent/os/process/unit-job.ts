@@ -1,7 +1,7 @@
 // Tells a stop of the agent's unit from a restart. Both send the same SIGTERM, but only after a restart does a process take kept sockets up.
 import { existsSync, readFileSync } from "node:fs";
 
-const ANSWERS_WITHIN_MS = 1_500;
+const TIMEOUT_MS = 1_500;
 
 /** `jobs`: output of `systemctl list-jobs`. `cgroup`: /proc/self/cgroup. */
 export function hasStopJob(jobs: string, cgroup: string): boolean {
@@ -15,9 +15,9 @@ export function hasStopJob(jobs: string, cgroup: string): boolean {
 /** Without D-Bus the manager does not answer: only a shutdown is recognized then, by the file that keeps users from logging in. */
 export function isUnitStopping(): Promise<boolean> {
   const { execFile } = process.getBuiltinModule("node:child_process"); // not at the start
-  const words = ["list-jobs", "--no-legend", "--no-pager", "--full"];
+  const args = ["list-jobs", "--no-legend", "--no-pager", "--full"];
   return new Promise((resolve) => {
-    execFile("systemctl", words, { timeout: ANSWERS_WITHIN_MS }, (error, jobs) => {
+    execFile("systemctl", args, { timeout: TIMEOUT_MS }, (error, jobs) => {
       if (error !== null) resolve(existsSync("/run/nologin"));
       else resolve(hasStopJob(jobs, readFileSync("/proc/self/cgroup", "utf8")));
     });

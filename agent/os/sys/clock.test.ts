@@ -3,14 +3,14 @@ import { systemTimers } from "./clock.ts";
 
 /** Far enough apart for a busy machine. */
 const [SOON_MS, LATER_MS] = [1_000, 1_100];
-const FAR_MS = 60_000;
+const LONG_MS = 60_000;
 
 test("a task with slack runs with the first that is due after it, and at its latest alone", async () => {
   const timers = systemTimers();
   const ran: string[] = [];
-  timers.after(SOON_MS, () => void ran.push("shared"), FAR_MS);
+  timers.after(SOON_MS, () => void ran.push("shared"), LONG_MS);
   timers.after(0, () => void ran.push("too early"));
-  timers.after(FAR_MS, () => void ran.push("never"), 1).cancel();
+  timers.after(LONG_MS, () => void ran.push("never"), 1).cancel();
   await new Promise<void>((resolve) => {
     timers.after(LATER_MS, () => {
       ran.push("due");
@@ -24,9 +24,9 @@ test("a task with slack runs with the first that is due after it, and at its lat
 test("a task that is cancelled does not run with others, nor does one that an earlier one of them cancels", async () => {
   const timers = systemTimers();
   const ran: string[] = [];
-  timers.after(0, () => void ran.push("cancelled"), FAR_MS).cancel();
-  timers.after(0, () => second.cancel(), FAR_MS);
-  const second = timers.after(0, () => void ran.push("second"), FAR_MS);
+  timers.after(0, () => void ran.push("cancelled"), LONG_MS).cancel();
+  timers.after(0, () => second.cancel(), LONG_MS);
+  const second = timers.after(0, () => void ran.push("second"), LONG_MS);
   await new Promise<void>((resolve) => {
     timers.after(20, () => void setTimeout(resolve, 0));
   });

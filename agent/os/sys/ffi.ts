@@ -69,15 +69,18 @@ export function openLibrary<S extends Record<string, string>>(
 }
 
 /** What a thread took from the process, and no collector gives back when it ends. */
-export interface Belongings {
+export interface ThreadResources {
   readonly mappings: readonly { readonly at: number; readonly bytes: number }[];
   /** Descriptors that are in no epoll of the thread's. */
   readonly descriptors: readonly number[];
 }
-const taken: { at: number; bytes: number }[] = [];
+const mapped: { at: number; bytes: number }[] = [];
 const opened = new Set<number>();
 /** Of this thread, so far. */
-export const belongings = (): Belongings => ({ mappings: taken, descriptors: [...opened] });
+export const threadResources = (): ThreadResources => ({
+  mappings: mapped,
+  descriptors: [...opened],
+});
 /** Notes a descriptor that this thread keeps, in no epoll; returns it. */
 export function ownedByThread(fd: number): number {
   if (fd >= 0) opened.add(fd);
@@ -86,7 +89,7 @@ export function ownedByThread(fd: number): number {
 /** It is closed by its owner. */
 export const notOwned = (fd: number): boolean => opened.delete(fd);
 /** Of another thread, of which nothing runs any more. */
-export function giveBackBelongings({ mappings, descriptors }: Belongings): void {
+export function releaseThreadResources({ mappings, descriptors }: ThreadResources): void {
   const { munmap, close } = openLibrary("libc.so.6", {
     munmap: "i32 word word",
     close: "i32 i32",
@@ -116,7 +119,7 @@ export function mapArena(bytes: number): Arena {
   for (let at = LOWEST; at < HIGHEST; at += STEP) {
     const got = Number(mmap(at, bytes, READ_WRITE, PRIVATE_ANONYMOUS_FIXED_NOREPLACE, -1, 0));
     if (got !== at) continue;
-    taken.push({ at, bytes });
+    mapped.push({ at, bytes });
     const buffer = native.view(at, bytes);
     return { base: at, buffer, bytes: new Uint8Array(buffer), words: new Int32Array(buffer) };
   }
@@ -130,7 +133,7 @@ export function mapShared(fd: number, bytes: number, offset: number): Int32Array
   const { mmap } = openLibrary("libc.so.6", { mmap: "word word word i32 i32 i32 word" });
   const at = Number(mmap(0, bytes, READ_WRITE, SHARED_POPULATE, fd, offset));
   if (at === -1) return undefined;
-  taken.push({ at, bytes });
+  mapped.push({ at, bytes });
   return new Int32Array(native.view(at, bytes));
 }
 

@@ -184,15 +184,15 @@ function sectionOf(
   const count = header.getUint16(60, true);
   const table = readPart(file, Number(header.getBigUint64(40, true)), count * 64);
   if (table === undefined) return undefined;
-  const placeOf = (index: number): { offset: number; bytes: number } => ({
+  const extentOf = (index: number): { offset: number; bytes: number } => ({
     offset: Number(table.getBigUint64(index * 64 + 24, true)),
     bytes: Number(table.getBigUint64(index * 64 + 32, true)),
   });
-  const names = placeOf(header.getUint16(62, true));
+  const names = extentOf(header.getUint16(62, true));
   const text = new TextDecoder("latin1").decode(readPart(file, names.offset, names.bytes));
   for (let index = 0; index < count; index++) {
     const at = table.getUint32(index * 64, true);
-    if (text.startsWith(`${wanted}\0`, at)) return placeOf(index);
+    if (text.startsWith(`${wanted}\0`, at)) return extentOf(index);
   }
   return undefined;
 }

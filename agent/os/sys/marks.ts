@@ -44,7 +44,7 @@ export const UNREACHABLE_MARK = 0x4955;
 export const SESSION_MARK = 0x4953;
 
 /** "IT": on answers that the agent sends to local programs in a server's name (agent/os/udp/raw-sender.ts). */
-export const ANSWER_MARK = 0x4954;
+export const REPLY_MARK = 0x4954;
 
 /** Number of the queue in which such packets wait (NFQUEUE). */
 export const HOLD_QUEUE = 15_006;

@@ -5,8 +5,8 @@ import {
   collectShortLived,
   collectWhenWorthIt,
   collectWhileBusy,
-  giveBack,
-  MemoryTidy,
+  MemoryTrimmer,
+  releaseChunk,
   shrinkHeap,
 } from "./memory.ts";
 
@@ -14,7 +14,7 @@ function world() {
   const timers = new VirtualClock();
   const done: string[] = [];
   let filesKib = 0;
-  const tidy = new MemoryTidy({
+  const trimmer = new MemoryTrimmer({
     timers,
     shrinkHeap: () => done.push("shrink"),
     collectGarbage: () => done.push("collect"),
@@ -23,7 +23,7 @@ function world() {
   });
   return {
     timers,
-    tidy,
+    trimmer,
     take: () => done.splice(0),
     touch: (kib: number) => {
       filesKib = kib;
@@ -33,9 +33,9 @@ function world() {
 
 test("a while after the last change garbage is collected and pages are dropped, and once more what that itself touched", () => {
   const w = world();
-  w.tidy.soon();
+  w.trimmer.soon();
   w.timers.pass(3_000);
-  w.tidy.soon();
+  w.trimmer.soon();
   w.timers.pass(4_000);
   expect(w.take()).toEqual([]);
   w.timers.pass(1_000);
@@ -46,7 +46,7 @@ test("a while after the last change garbage is collected and pages are dropped, 
 
 test("a large first version is followed by two tidies", () => {
   const w = world();
-  w.tidy.twice();
+  w.trimmer.twice();
   w.timers.pass(600_000);
   expect(w.take().filter((one) => one !== "drop")).toEqual([
     "shrink",
@@ -60,7 +60,7 @@ test("a version every ten seconds causes a tidy only every two minutes, and one 
   const w = world();
   const shrinks = (): number => w.take().filter((one) => one === "shrink").length;
   for (let seconds = 0; seconds < 300; seconds += 10) {
-    w.tidy.afterVersion();
+    w.trimmer.afterVersion();
     w.timers.pass(10_000);
   }
   expect(shrinks()).toBe(3);
@@ -71,7 +71,7 @@ test("a version every ten seconds causes a tidy only every two minutes, and one 
 test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {
   const w = world();
   w.touch(30_000);
-  w.tidy.soon();
+  w.trimmer.soon();
   w.timers.pass(60_000);
   w.take();
   w.touch(40_000);
@@ -81,7 +81,7 @@ test("pages that pile up under load are dropped within 10 s, and not after stop(
   w.timers.pass(60_000);
   expect(w.take()).toEqual([]);
   w.touch(40_000);
-  w.tidy.stop();
+  w.trimmer.stop();
   w.timers.pass(60_000);
   expect(w.take()).toEqual([]);
 });
@@ -89,7 +89,7 @@ test("pages that pile up under load are dropped within 10 s, and not after stop(
 test("pages that come back at once after a drop are needed and stay", () => {
   const w = world();
   w.touch(30_000);
-  w.tidy.soon();
+  w.trimmer.soon();
   w.timers.pass(60_000);
   w.take();
   w.touch(36_000);
@@ -171,7 +171,7 @@ describe("a chunk that was made for one event", () => {
   test("is free at once where it is large, whatever kind the runtime made", () => {
     const loop = { shortLivedBytes: 0 };
     const chunks = [new Uint8Array(32_768), Buffer.allocUnsafeSlow(500_000)];
-    for (const chunk of chunks) giveBack(chunk, loop);
+    for (const chunk of chunks) releaseChunk(chunk, loop);
     expect(chunks.map(({ length }) => length)).toEqual([0, 0]);
     expect(loop.shortLivedBytes).toBe(0);
   });
@@ -180,7 +180,7 @@ describe("a chunk that was made for one event", () => {
     const loop = { shortLivedBytes: 0 };
     const whole = new Uint8Array(100_000).fill(7);
     const chunks = [new Uint8Array(32_767), whole.subarray(10, 50_010)];
-    for (const chunk of chunks) giveBack(chunk, loop);
+    for (const chunk of chunks) releaseChunk(chunk, loop);
     expect(chunks.map(({ length }) => length)).toEqual([32_767, 50_000]);
     expect(whole[60_000]).toBe(7);
     expect(loop.shortLivedBytes).toBe(82_767);
@@ -191,10 +191,10 @@ test("a thread that is never idle collects every two minutes, and one with littl
   const collectionsInAnHour = (eventsPerSecond: number, isIdleAtTimes = false): number => {
     let [nowMs, count] = [0, 0];
     const loop = { events: 0, nowMs: () => nowMs };
-    const afterTurn = collectWhileBusy(loop, () => count++);
+    const afterIteration = collectWhileBusy(loop, () => count++);
     for (; nowMs < 3_600_000; nowMs += 1_000) {
       loop.events += eventsPerSecond;
-      afterTurn();
+      afterIteration();
       if (isIdleAtTimes && nowMs % 60_000 === 0) loop.events = 0;
     }
     return count;

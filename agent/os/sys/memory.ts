@@ -40,7 +40,7 @@ const FREED_FROM_BYTES = 32_768;
 
 /** For a chunk that was made for one event, and that nobody refers to any more: its memory is free at once if that pays, so that it need not
  *  wait for a collection, or else counted for one. Left to itself a busy thread holds 20 to 30 MB of them. */
-export function giveBack(chunk: Uint8Array, loop: { shortLivedBytes: number }): void {
+export function releaseChunk(chunk: Uint8Array, loop: { shortLivedBytes: number }): void {
   const { length } = chunk;
   if (length < FREED_FROM_BYTES || chunk.buffer.byteLength !== length)
     loop.shortLivedBytes += length;
@@ -89,21 +89,21 @@ export function collectWhileBusy(
   };
 }
 
-const GROWTH_LOOK_MS = 2_000;
+const GROWTH_CHECK_MS = 2_000;
 const GROWTH_BYTES_MAX = 48 << 20;
 
 /** Collects whenever the process has grown by 48 MiB, or by a quarter if that is more. A burst leaves garbage that an idle runtime would keep. */
 export function collectOnGrowth(timers: Timers): Timer {
   let lowBytes = process.memoryUsage.rss();
-  const look = (): void => {
+  const check = (): void => {
     const bytes = process.memoryUsage.rss();
     const hasGrown = bytes - lowBytes > Math.max(GROWTH_BYTES_MAX, lowBytes / 4);
     if (hasGrown) collectGarbage();
     // The allocator returns freed pages later, so the next looks find the new low.
     lowBytes = hasGrown ? bytes : Math.min(lowBytes, bytes);
-    timer = timers.after(GROWTH_LOOK_MS, look);
+    timer = timers.after(GROWTH_CHECK_MS, check);
   };
-  let timer = timers.after(GROWTH_LOOK_MS, look);
+  let timer = timers.after(GROWTH_CHECK_MS, check);
   return { cancel: () => timer.cancel() };
 }
 
@@ -118,15 +118,15 @@ export function offerToOomKiller(): boolean {
 }
 
 /** This long after the last version or key came. */
-const TIDY_AFTER_MS = 5_000;
+const TRIM_AFTER_MS = 5_000;
 /** After a tidy all code runs cold, so the next version costs several times as much. Versions therefore cause one tidy in this time at most. */
-const VERSIONS_TIDY_GAP_MS = 120_000;
+const VERSIONS_TRIM_GAP_MS = 120_000;
 /** Above what had come back one look after the last drop, and so is needed: what was needed to start or to compile, or by load that
  *  is over. Measured: 30 MiB serve an idle agent, 32 to 36 one under load, 42 lie there without a look. */
 const FILE_PAGES_MARGIN_KIB = 4 * 1024;
-const LOOK_EVERY_MS = 10_000;
+const CHECK_EVERY_MS = 10_000;
 
-export interface TidyDeps {
+export interface MemoryTrimmerDeps {
   readonly timers: Timers;
   shrinkHeap(): void;
   /** Also makes the allocator return the large free blocks that it keeps. shrinkHeap() does not. */
@@ -136,33 +136,33 @@ export interface TidyDeps {
 }
 
 /** A start, a compilation and a renewal load code and leave garbage that nothing else would collect for long. */
-export class MemoryTidy {
-  readonly #deps: TidyDeps;
+export class MemoryTrimmer {
+  readonly #deps: MemoryTrimmerDeps;
   #due: Timer | undefined;
-  #look: Timer | undefined;
+  #checkTimer: Timer | undefined;
   /** What serves: undefined until the look after a drop. */
   #neededKib: number | undefined;
   /** The last drop was the first after a version or key: what it left has just been used once more, for the last time. */
   #dropsAgain = false;
   /** Runs from a tidy until versions may cause the next one. */
   #gap: Timer | undefined;
-  #isOwed = false;
+  #isPending = false;
   #repeats = false;
 
-  constructor(deps: TidyDeps) {
+  constructor(deps: MemoryTrimmerDeps) {
     this.#deps = deps;
   }
 
   /** Collects and drops in a while; from now on looks at what piles up under load, too. */
   soon(): void {
     this.#due?.cancel();
-    this.#due = this.#deps.timers.after(TIDY_AFTER_MS, () => {
+    this.#due = this.#deps.timers.after(TRIM_AFTER_MS, () => {
       this.#deps.shrinkHeap();
       this.#drop();
       this.#dropsAgain = true;
       this.#beginGap();
     });
-    if (this.#look === undefined) this.#lookLater();
+    if (this.#checkTimer === undefined) this.#scheduleCheck();
   }
 
   /** As soon(), and once more after that. After the first version of 5,000 services the second tidy frees another 3 MB. */
@@ -174,20 +174,20 @@ export class MemoryTidy {
   /** As soon(), but not within two minutes of the last tidy. */
   afterVersion(): void {
     if (this.#gap === undefined) this.soon();
-    else this.#isOwed = true;
+    else this.#isPending = true;
   }
 
   #beginGap(): void {
-    this.#isOwed = false;
+    this.#isPending = false;
     this.#gap?.cancel();
-    this.#gap = this.#deps.timers.after(VERSIONS_TIDY_GAP_MS, () => {
+    this.#gap = this.#deps.timers.after(VERSIONS_TRIM_GAP_MS, () => {
       this.#gap = undefined;
-      if (this.#isOwed) this.soon();
+      if (this.#isPending) this.soon();
     });
   }
 
-  #lookLater(): void {
-    this.#look = this.#deps.timers.after(LOOK_EVERY_MS, () => {
+  #scheduleCheck(): void {
+    this.#checkTimer = this.#deps.timers.after(CHECK_EVERY_MS, () => {
       const kib = this.#deps.filePagesKib();
       if (this.#dropsAgain) {
         this.#dropsAgain = false;
@@ -197,7 +197,7 @@ export class MemoryTidy {
         this.#repeats = false;
       } else if (this.#neededKib === undefined) this.#neededKib = kib;
       else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();
-      this.#lookLater();
+      this.#scheduleCheck();
     });
   }
 
@@ -208,7 +208,7 @@ export class MemoryTidy {
 
   stop(): void {
     this.#due?.cancel();
-    this.#look?.cancel();
+    this.#checkTimer?.cancel();
     this.#gap?.cancel();
   }
 }

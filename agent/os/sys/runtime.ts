@@ -5,7 +5,7 @@ export const isBun = "Bun" in globalThis;
 
 /** Turns of its own loop that the runtime needs once it is ready, before all that became ready has run. Deno hands an event from its
  *  poller to a task and from there to JavaScript; with fewer turns each of its operations waits for our next wake-up. */
-export const RUNTIME_TURNS = isBun ? 1 : 3;
+export const RUNTIME_ITERATIONS = isBun ? 1 : 3;
 /** How long the loop may sleep while it waits for a promise of the runtime. Deno finishes some work, such as import(), by waking the
  *  task that runs JavaScript. That task counts as running while our loop sleeps, so no descriptor becomes ready. */
 export const PROMISE_POLL_MS = isBun ? Number.POSITIVE_INFINITY : 1;

@@ -31,7 +31,7 @@ export function threadActivity(tid: number): ThreadActivity {
 }
 
 /** The file of the thread that was read last stays open: an idle agent reads the same one every second. */
-let kept: { readonly tid: number; readonly fd: number } | undefined;
+let cached: { readonly tid: number; readonly fd: number } | undefined;
 const line = new Uint8Array(64);
 const [SPACE, ZERO] = [32, 48];
 
@@ -39,13 +39,13 @@ const [SPACE, ZERO] = [32, 48];
 function scheduledNs(tid: number): number {
   let length: number;
   try {
-    if (kept?.tid !== tid) {
-      closeKept();
-      kept = { tid, fd: openSync(`/proc/self/task/${tid}/schedstat`, "r") };
+    if (cached?.tid !== tid) {
+      closeCached();
+      cached = { tid, fd: openSync(`/proc/self/task/${tid}/schedstat`, "r") };
     }
-    length = readSync(kept.fd, line, 0, line.length, 0);
+    length = readSync(cached.fd, line, 0, line.length, 0);
   } catch {
-    closeKept(); // the thread has ended, and a new one may get its number
+    closeCached(); // the thread has ended, and a new one may get its number
     return 0;
   }
   let sum = 0;
@@ -58,9 +58,9 @@ function scheduledNs(tid: number): number {
   return sum;
 }
 
-function closeKept(): void {
-  if (kept !== undefined) closeSync(kept.fd);
-  kept = undefined;
+function closeCached(): void {
+  if (cached !== undefined) closeSync(cached.fd);
+  cached = undefined;
 }
 
 /** The name may hold any character. */

@@ -1,27 +1,27 @@
 // Who waits for something to hold, and is asked again whenever it may.
 
 export class Waiters {
-  readonly #looks = new Set<() => void>();
+  readonly #checks = new Set<() => void>();
 
   /** Resolves when it holds, or when the time is over: what was waited for then comes late, and is logged by who is late. */
-  until(ms: number, holds: () => boolean): Promise<void> {
-    if (holds()) return Promise.resolve();
+  until(ms: number, condition: () => boolean): Promise<void> {
+    if (condition()) return Promise.resolve();
     return new Promise((resolve) => {
       const end = (): void => {
         clearTimeout(timer);
-        this.#looks.delete(look);
+        this.#checks.delete(check);
         resolve();
       };
-      const look = (): void => {
-        if (holds()) end();
+      const check = (): void => {
+        if (condition()) end();
       };
       const timer = setTimeout(end, ms);
-      this.#looks.add(look);
+      this.#checks.add(check);
     });
   }
 
   /** Something changed. */
   wake(): void {
-    for (const look of [...this.#looks]) look();
+    for (const check of [...this.#checks]) check();
   }
 }

@@ -12,13 +12,13 @@ import { endShared, readCounters, setResetByDefault } from "../loop/shared-socke
 import { hasStopJob } from "../process/unit-job.ts";
 import { mapArena } from "../sys/ffi.ts";
 import { AF_INET, openLibc, SOCK_CLOEXEC, SOCK_STREAM } from "../sys/libc.ts";
-import { Parcels } from "./fd-passing.ts";
+import { FdPassing } from "./fd-passing.ts";
 
 const libc = openLibc();
-const room = { arena: mapArena(8_192), at: 0 };
+const scratch = { arena: mapArena(8_192), at: 0 };
 const DATA_AT = 4_096;
 const F_DUPFD_CLOEXEC = 1_030;
-const parcels = new Parcels(room);
+const fdPassing = new FdPassing(scratch);
 const peers: Socket[] = [];
 afterEach(() => {
   for (const peer of peers.splice(0)) peer.destroy();
@@ -31,7 +31,7 @@ async function pair() {
   const accepted = new Promise<Socket>((resolve) => server.once("connection", resolve));
   const fd = libc.socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
   const { port } = server.address() as { port: number };
-  libc.connect(fd, room.arena.base, writeSockaddr(room.arena.bytes, 0, "127.0.0.1", port));
+  libc.connect(fd, scratch.arena.base, writeSockaddr(scratch.arena.bytes, 0, "127.0.0.1", port));
   const peer = await accepted;
   server.close();
   peers.push(peer.resume());
@@ -41,12 +41,12 @@ async function pair() {
   return { fd, peer, end };
 }
 const read = (fd: number, bytes: number): number =>
-  libc.recv(fd, room.arena.base + DATA_AT, bytes, 0);
+  libc.recv(fd, scratch.arena.base + DATA_AT, bytes, 0);
 const write = (fd: number, bytes: number): number =>
-  libc.send(fd, room.arena.base + DATA_AT, bytes, 0);
+  libc.send(fd, scratch.arena.base + DATA_AT, bytes, 0);
 
 function sideOf(fd: number, isKept = false): MovedSide {
-  const counters = isKept ? readCounters(room, fd) : undefined;
+  const counters = isKept ? readCounters(scratch, fd) : undefined;
   const end = { is: "socket", fd, peerAddress: "127.0.0.1", peerPort: 1, counters } as const;
   return { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: 0 };
 }
@@ -57,48 +57,51 @@ const relayOf = (down: MovedSide, up: MovedSide): MovedRelay => ({
   idleMs: 0,
   facts: { is: "test" },
 });
-const store = (relay: MovedRelay): number => parcels.store([relay], { tell: () => true }) ?? -1;
+const store = (relay: MovedRelay): number => fdPassing.store([relay], { notify: () => true }) ?? -1;
 
 test("the kernel counts what was read and written, not what waits, and not the peer's FIN", async () => {
   const { fd, peer } = await pair();
-  const before = readCounters(room, fd) ?? { read: 0, written: 0 };
+  const before = readCounters(scratch, fd) ?? { read: 0, written: 0 };
   await new Promise<void>((resolve) => peer.end("0123456789", resolve));
   expect([read(fd, 4), write(fd, 7)]).toEqual([4, 7]);
-  expect(readCounters(room, fd)).toEqual({ read: before.read + 4, written: before.written + 7 });
+  expect(readCounters(scratch, fd)).toEqual({ read: before.read + 4, written: before.written + 7 });
   expect([read(fd, 100), read(fd, 100)]).toEqual([6, 0]);
-  expect(readCounters(room, fd)).toEqual({ read: before.read + 10, written: before.written + 7 });
-  endShared(room, fd);
-  expect(readCounters(room, fd)).toBeUndefined();
+  expect(readCounters(scratch, fd)).toEqual({
+    read: before.read + 10,
+    written: before.written + 7,
+  });
+  endShared(scratch, fd);
+  expect(readCounters(scratch, fd)).toBeUndefined();
   libc.close(fd);
 });
 
 test("a mailbox passes sockets and bytes, and each end sees when the other has closed", async () => {
   const [down, up] = [await pair(), await pair()];
-  const { reader = -1, writer = -1 } = parcels.openMailbox() ?? {};
+  const { reader = -1, writer = -1 } = fdPassing.openMailbox() ?? {};
   const unsent = Buffer.alloc(3 << 20, "no power of two").subarray(7);
   const sent = relayOf({ ...sideOf(down.fd), unsent }, sideOf(up.fd));
-  expect([parcels.receive(reader), parcels.send(writer, [sent])]).toEqual(["empty", "sent"]);
-  parcels.release(sent);
-  const [got] = parcels.receive(reader) as [MovedRelay];
+  expect([fdPassing.receive(reader), fdPassing.send(writer, [sent])]).toEqual(["empty", "sent"]);
+  fdPassing.release(sent);
+  const [got] = fdPassing.receive(reader) as [MovedRelay];
   expect([Buffer.compare(got.down.unsent, unsent), got.facts]).toEqual([0, sent.facts]);
   up.peer.write("abc");
   expect(read(socketsOf(got)[1]?.fd ?? -1, 100)).toBe(3);
-  expect(parcels.hasReader(writer)).toBe(true);
-  parcels.close(reader);
-  expect([parcels.hasReader(writer), parcels.send(writer, [got])]).toEqual([false, "failed"]);
-  parcels.reset(got);
-  parcels.close(writer);
+  expect(fdPassing.hasReader(writer)).toBe(true);
+  fdPassing.close(reader);
+  expect([fdPassing.hasReader(writer), fdPassing.send(writer, [got])]).toEqual([false, "failed"]);
+  fdPassing.reset(got);
+  fdPassing.close(writer);
   expect(await Promise.all([down.end, up.end])).toEqual(["reset", "reset"]);
 });
 
 test("a stored copy neither delays an end in order nor turns the agent's death into one", async () => {
   const [ends, dies] = [await pair(), await pair()];
-  for (const { fd } of [ends, dies]) setResetByDefault(room, fd, true);
+  for (const { fd } of [ends, dies]) setResetByDefault(scratch, fd, true);
   const stored = store(relayOf(sideOf(ends.fd), sideOf(dies.fd)));
-  endShared(room, ends.fd);
+  endShared(scratch, ends.fd);
   for (const { fd } of [ends, dies]) libc.close(fd);
   expect(await ends.end).toBe("in order");
-  parcels.discard(stored);
+  fdPassing.discard(stored);
   expect(await dies.end).toBe("reset");
 });
 
@@ -113,12 +116,12 @@ test("after a kill two sockets go on only if every byte that was read was writte
     const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // the manager's
     down.peer.write("12345678");
     expect([read(down.fd, 5), write(up.fd, written)]).toEqual([5, written]);
-    parcels.release(record);
-    const { relays, lost } = parcels.recover(stored);
+    fdPassing.release(record);
+    const { relays, lost } = fdPassing.recover(stored);
     expect({ relays: relays.length, lost }).toEqual(outcome);
     for (const relay of relays) {
       expect([relay.up.sentBytes, read(socketsOf(relay)[0]?.fd ?? -1, 100)]).toEqual([5, 3]);
-      parcels.reset(relay);
+      fdPassing.reset(relay);
     }
     expect(await up.end).toBe("reset");
     libc.close(copy);

@@ -8,7 +8,7 @@ import {
   mapSockets,
   socketsOf,
 } from "../../base/net/relay-state.ts";
-import { moreLibc, type Room, readCounters, resetShared } from "../loop/shared-socket.ts";
+import { moreLibc, readCounters, resetShared, type Scratch } from "../loop/shared-socket.ts";
 import type { Notifier } from "../process/sd-notify.ts";
 import { errnoReader, mapArena } from "../sys/ffi.ts";
 import {
@@ -28,9 +28,9 @@ import {
 import { endListener } from "./listening-socket.ts";
 
 /** Name of a parcel in the service manager's store. */
-export const STORED_PARCEL = "relays";
+export const STORED_RELAYS_NAME = "relays";
 /** Of the records. A process resets the sockets of a format that it does not know. */
-export const PARCEL_FORMAT = 1;
+export const RELAY_BATCH_FORMAT = 1;
 
 const FDS_MAX = 253;
 const SOCK_SEQPACKET = 5;
@@ -44,13 +44,13 @@ const BYTE_AT = 80;
 const CONTROL_AT = 96;
 const CONTROL_HEAD_BYTES = 16;
 
-export class Parcels {
+export class FdPassing {
   readonly #libc = openLibc();
   readonly #errno = errnoReader();
-  readonly #room: Room;
+  readonly #scratch: Scratch;
 
-  constructor(room: Room = { arena: mapArena(4_096), at: 0 }) {
-    this.#room = room;
+  constructor(scratch: Scratch = { arena: mapArena(4_096), at: 0 }) {
+    this.#scratch = scratch;
   }
 
   /** A channel to a successor. Its reader sees when the writer has ended, and the other way round. */
@@ -59,12 +59,12 @@ export class Parcels {
   }
 
   /** Gives the service manager a parcel, and returns our descriptor of it, for discard(). Undefined: it was not stored. */
-  store(relays: readonly MovedRelay[], notifier: Pick<Notifier, "tell">): number | undefined {
+  store(relays: readonly MovedRelay[], notifier: Pick<Notifier, "notify">): number | undefined {
     const pair = this.#pair(SOCK_DGRAM); // the manager would drop another kind when its writer closes
     if (pair === undefined) return undefined;
     const isSent = this.send(pair.writer, relays) === "sent";
     this.close(pair.writer);
-    if (isSent && notifier.tell(["FDSTORE=1", `FDNAME=${STORED_PARCEL}`], pair.reader))
+    if (isSent && notifier.notify(["FDSTORE=1", `FDNAME=${STORED_RELAYS_NAME}`], pair.reader))
       return pair.reader;
     this.close(pair.reader);
     return undefined;
@@ -102,7 +102,7 @@ export class Parcels {
   }
 
   #catchUp(relay: MovedRelay): ReturnType<typeof catchUp> {
-    return catchUp(relay, ({ fd }) => readCounters(this.#room, fd));
+    return catchUp(relay, ({ fd }) => readCounters(this.#scratch, fd));
   }
 
   /** At most 252 sockets. Our descriptors stay open. `full`: the reader is behind. */
@@ -129,7 +129,7 @@ export class Parcels {
     const control = this.#words(CONTROL_AT);
     const count = Math.max(0, ((control[0] as number) - CONTROL_HEAD_BYTES) / 4);
     const [file, ...sockets] = control.slice(4, 4 + count);
-    const relays = file !== undefined && isWhole ? parseParcel(file, sockets) : undefined;
+    const relays = file !== undefined && isWhole ? parseBatch(file, sockets) : undefined;
     if (file !== undefined) this.close(file);
     if (relays === undefined) for (const socket of sockets) this.#reset(socket);
     return relays ?? [];
@@ -168,7 +168,7 @@ export class Parcels {
   }
 
   #reset(fd: number): void {
-    resetShared(this.#room, fd);
+    resetShared(this.#scratch, fd);
     this.close(fd);
   }
 
@@ -180,7 +180,7 @@ export class Parcels {
   }
 
   #fileOf(pieces: readonly Uint8Array[]): number | undefined {
-    this.#room.arena.bytes.set(Buffer.from(`${STORED_PARCEL}\0`), this.#room.at);
+    this.#scratch.arena.bytes.set(Buffer.from(`${STORED_RELAYS_NAME}\0`), this.#scratch.at);
     const file = moreLibc().memfd_create(this.#address(0), MFD_CLOEXEC);
     if (file < 0) return undefined;
     try {
@@ -195,7 +195,7 @@ export class Parcels {
 
   /** struct msghdr in 64-bit words, low half first: name, namelen, iov, iovlen, control, controllen, flags. */
   #prepare(fds: number): void {
-    const { arena, at } = this.#room;
+    const { arena, at } = this.#scratch;
     const controlBytes = CONTROL_HEAD_BYTES + 8 * Math.ceil(fds / 2);
     arena.bytes.fill(0, at, at + CONTROL_AT + controlBytes);
     this.#words(IOVEC_AT).set([this.#address(BYTE_AT), 0, 1, 0]);
@@ -204,10 +204,10 @@ export class Parcels {
   }
 
   #address(offset: number): number {
-    return this.#room.arena.base + this.#room.at + offset;
+    return this.#scratch.arena.base + this.#scratch.at + offset;
   }
   #words(offset: number): Int32Array {
-    return this.#room.arena.words.subarray((this.#room.at + offset) >> 2);
+    return this.#scratch.arena.words.subarray((this.#scratch.at + offset) >> 2);
   }
 }
 
@@ -227,14 +227,14 @@ function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
     down: side(relay.down),
     up: side(relay.up),
   }));
-  const text = Buffer.from(JSON.stringify({ format: PARCEL_FORMAT, relays: written }));
+  const text = Buffer.from(JSON.stringify({ format: RELAY_BATCH_FORMAT, relays: written }));
   const length = Buffer.alloc(LENGTH_BYTES);
   length.writeUInt32BE(text.length);
   return [length, text, ...bytes.filter((piece) => piece.length > 0)];
 }
 
 /** Undefined: another format, or other bytes or sockets than the records name. */
-function parseParcel(file: number, sockets: readonly number[]): MovedRelay[] | undefined {
+function parseBatch(file: number, sockets: readonly number[]): MovedRelay[] | undefined {
   const { size } = fstatSync(file);
   let offset = 0;
   const read = (length: number): Uint8Array => {
@@ -251,7 +251,7 @@ function parseParcel(file: number, sockets: readonly number[]): MovedRelay[] | u
   try {
     const text = Buffer.from(read(Buffer.from(read(LENGTH_BYTES)).readUInt32BE())).toString();
     const { format, relays } = JSON.parse(text) as { format: unknown; relays: Written[] };
-    if (format !== PARCEL_FORMAT) return undefined;
+    if (format !== RELAY_BATCH_FORMAT) return undefined;
     let at = 0;
     const own = relays
       .map((relay) => ({ ...relay, down: side(relay.down), up: side(relay.up) }))

@@ -10,7 +10,12 @@ import { mapArena } from "../sys/ffi.ts";
 import { openLibc } from "../sys/libc.ts";
 import { openTransparent, UdpListener } from "../udp/udp-listener.ts";
 import { UdpListeners } from "../udp/udp-listeners.ts";
-import { endListeners, keptBy, keptConnections, keptFor } from "./listener-names.ts";
+import {
+  endListeners,
+  storedOfThread,
+  storedTcpListeners,
+  storedToAdopt,
+} from "./listener-names.ts";
 import { ListenerStore } from "./listener-store.ts";
 import { TcpListener } from "./tcp-listener.ts";
 
@@ -36,7 +41,7 @@ const store = (
   thread = 0,
 ) => ({
   loop,
-  store: new ListenerStore({ thread, notifySocket: undefined, kept }, loop),
+  store: new ListenerStore({ thread, notifySocket: undefined, stored: kept }, loop),
 });
 const listens = (port: number): number =>
   readFileSync("/proc/self/net/tcp", "utf8").split(
@@ -51,9 +56,9 @@ const connected = (port: number) =>
     });
     client.once("connect", () => resolve({ ended }));
   });
-const onAccept = (answer: string) => ({
+const onAccept = (response: string) => ({
   onAccept(stream: import("./tcp.ts").TcpStream): void {
-    stream.write(Buffer.from(answer), 0, answer.length);
+    stream.write(Buffer.from(response), 0, response.length);
     stream.close();
   },
 });
@@ -105,7 +110,7 @@ test("what was kept for a thread that dies before it takes it up is ended with i
   const dying = store([{ fd: dup(fd), name: "t0" }]);
   first.loop.libc.close(fd);
   expect(listens(port)).toBe(1);
-  expect(closeLeftBehind({ descriptors: dying.loop.descriptors, belongings: NOTHING })).toBe(1);
+  expect(closeLeftBehind({ descriptors: dying.loop.descriptors, resources: NOTHING })).toBe(1);
   expect(listens(port)).toBe(0);
 });
 
@@ -116,12 +121,12 @@ test("kept listeners go to the thread they were kept for", () => {
     { fd: 5, name: "t12" },
     { fd: 6, name: "stranger" },
   ];
-  expect(keptFor(1, kept).map(({ fd }) => fd)).toEqual([4]);
-  expect(keptFor(0, kept).map(({ fd }) => fd)).toEqual([3]);
+  expect(storedOfThread(1, kept).map(({ fd }) => fd)).toEqual([4]);
+  expect(storedOfThread(0, kept).map(({ fd }) => fd)).toEqual([3]);
 });
 
 const datagramsOf = { datagramsOf: "default/client 15101" };
-const shout = (port: number, text: string): Promise<void> => {
+const sendDatagram = (port: number, text: string): Promise<void> => {
   const socket = createSocket("udp4");
   return new Promise((resolve) =>
     socket.send(text, port, "127.0.0.1", () => {
@@ -131,7 +136,7 @@ const shout = (port: number, text: string): Promise<void> => {
   );
 };
 /** Reads what comes to `fd`, and says when `count` have come. */
-function hear(loop: Loop, fd: number, count: number) {
+function receive(loop: Loop, fd: number, count: number) {
   const texts: string[] = [];
   const all = Promise.withResolvers<readonly string[]>();
   const listener = new UdpListener(loop, fd, false, {
@@ -165,14 +170,14 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
     expect(name).toMatch(/^t0\.[0-9a-f]{8}\.udp$/);
     const copy = dup(fd);
     new UdpListener(first.loop, fd, false, { onDatagram() {} }).close();
-    for (const text of ["one", "two", "three"]) await shout(port, text);
+    for (const text of ["one", "two", "three"]) await sendDatagram(port, text);
     const next = store([{ fd: copy, name }]);
     next.store.retireRest("connections");
     expect(next.store.open(datagramsOf, "127.0.0.1", port, openTransparent)).toBe(copy);
-    const heard = hear(next.loop, copy, 3);
+    const received = receive(next.loop, copy, 3);
     await next.loop.start();
-    expect(await heard.all).toEqual(["one", "two", "three"]);
-    heard.listener.retire();
+    expect(await received.all).toEqual(["one", "two", "three"]);
+    received.listener.retire();
   });
 
   test("datagrams that wait for a further thread of the process before are read by the first one, which then has its socket", async () => {
@@ -182,10 +187,10 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
     const { name } = before.store.describe(fd);
     const kept = [{ fd: dup(fd), name }];
     before.loop.libc.close(fd);
-    await shout(port, "waited");
-    const next = store(keptBy(0, kept));
-    expect(keptConnections(1, kept)).toEqual([]);
-    const heard = Promise.withResolvers<string>();
+    await sendDatagram(port, "waited");
+    const next = store(storedToAdopt(0, kept));
+    expect(storedTcpListeners(1, kept)).toEqual([]);
+    const received = Promise.withResolvers<string>();
     const ports = { hostListenerPort: port, inboundPort: 0, containerPort: 0, meshPort: 0 };
     const listeners = new UdpListeners(
       next.loop,
@@ -193,16 +198,16 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
       { ...ports, listensIpv6: false },
       {
         takeOutbound: ({ bytes, start, end }) =>
-          heard.resolve(Buffer.from(bytes.slice(start, end)).toString()),
+          received.resolve(Buffer.from(bytes.slice(start, end)).toString()),
         takePlain() {},
         takeContainer() {},
-        bug: heard.reject,
+        bug: received.reject,
       },
     );
-    listeners.follow([]);
+    listeners.update([]);
     next.store.retireRest("datagrams");
     await next.loop.start();
-    expect(await heard.promise).toBe("waited");
+    expect(await received.promise).toBe("waited");
     const names = listeners.sockets.map((one) => one.name);
     expect(names).toContain(name);
     expect(names).toContain(name.replace("t1", "t0"));

@@ -11,7 +11,7 @@ import type { Result } from "../../base/result.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { listenTcp, localEnd } from "../loop/socket.ts";
-import { type KeptDescriptor, Notifier } from "../process/sd-notify.ts";
+import { type NamedDescriptor, Notifier } from "../process/sd-notify.ts";
 import { DATAGRAMS, storedName, threadOf } from "./listener-names.ts";
 import { endListener } from "./listening-socket.ts";
 
@@ -34,7 +34,7 @@ export interface ListenerStoreConfig {
   /** Undefined: no manager. */
   readonly notifySocket: string | undefined;
   /** What was kept for this thread. */
-  readonly kept: readonly KeptDescriptor[];
+  readonly stored: readonly NamedDescriptor[];
   /** Nothing is opened before the first version, though nothing was kept. */
   readonly waits?: true;
 }
@@ -55,8 +55,8 @@ function nameOf(thread: number, purpose: Purpose): string {
 }
 const GATEWAYS = ".gw";
 
-type Kept = "connections" | "datagrams" | "gateways";
-function kindOf(key: string): Kept {
+type ListenerKind = "connections" | "datagrams" | "gateways";
+function kindOf(key: string): ListenerKind {
   if (key.includes(`${DATAGRAMS} `)) return "datagrams";
   return key.includes(`${GATEWAYS} `) ? "gateways" : "connections";
 }
@@ -87,7 +87,7 @@ export class ListenerStore {
   readonly #notifier: Notifier | undefined;
   readonly #waits: boolean;
   /** `name address port` -> fd. */
-  readonly #kept = new Map<string, number>();
+  readonly #stored = new Map<string, number>();
   /** By their numbers, also of those that were closed since. */
   readonly #names = new Map<number, string>();
 
@@ -96,12 +96,12 @@ export class ListenerStore {
     this.#thread = config.thread;
     this.#waits = config.waits === true;
     if (config.notifySocket !== undefined) this.#notifier = notifierOf(loop, config.notifySocket);
-    for (const { fd, name } of config.kept) {
+    for (const { fd, name } of config.stored) {
       const { address, port } = localEnd(loop, fd);
       const key = `${name} ${address} ${port}`;
-      if (this.#kept.has(key)) endListener(loop.libc, fd);
+      if (this.#stored.has(key)) endListener(loop.libc, fd);
       else {
-        this.#kept.set(key, fd);
+        this.#stored.set(key, fd);
         loop.hold(fd); // so that it is found, and ended, if this thread dies before it is taken up
       }
     }
@@ -109,11 +109,11 @@ export class ListenerStore {
 
   /** There are sockets of a process before this one, on which somebody waits or still accepts; or else `waits`. */
   get isTakingOver(): boolean {
-    return this.#waits || this.#kept.size > 0;
+    return this.#waits || this.#stored.size > 0;
   }
 
   /** As a successor must be told. */
-  describe(fd: number): KeptDescriptor {
+  describe(fd: number): NamedDescriptor {
     return { fd, name: this.#names.get(fd) ?? storedName(this.#thread) };
   }
 
@@ -129,12 +129,12 @@ export class ListenerStore {
   take(purpose: Purpose, address: string, port: number): number | undefined {
     const name = nameOf(this.#thread, purpose);
     const key = `${name} ${address} ${port}`;
-    const kept = this.#kept.get(key);
-    if (kept === undefined) return undefined;
-    this.#kept.delete(key);
-    this.#loop.unwatch(kept);
-    this.#names.set(kept, name);
-    return kept;
+    const stored = this.#stored.get(key);
+    if (stored === undefined) return undefined;
+    this.#stored.delete(key);
+    this.#loop.unwatch(stored);
+    this.#names.set(stored, name);
+    return stored;
   }
 
   /** Datagram sockets that further threads of a process before this one had for the same. The kernel chooses among all of them, by their
@@ -142,10 +142,10 @@ export class ListenerStore {
   takeOthers(purpose: Purpose, address: string, port: number): readonly number[] {
     const own = nameOf(this.#thread, purpose);
     const wanted = `${own.slice(storedName(this.#thread).length)} ${address} ${port}`;
-    return [...this.#kept].flatMap(([key, fd]) => {
+    return [...this.#stored].flatMap(([key, fd]) => {
       const name = key.slice(0, key.indexOf(" "));
       if (name === own || key.slice(storedName(threadOf(name)).length) !== wanted) return [];
-      this.#kept.delete(key);
+      this.#stored.delete(key);
       this.#loop.unwatch(fd);
       this.#names.set(fd, name);
       return [fd];
@@ -154,28 +154,28 @@ export class ListenerStore {
 
   /** A listening socket, perhaps one with connections or datagrams that wait already. Throws CannotListen. */
   open(purpose: Purpose, address: string, port: number, openNew: OpenNew = listenTcp): number {
-    const kept = this.take(purpose, address, port);
-    if (kept !== undefined) return kept;
+    const stored = this.take(purpose, address, port);
+    if (stored !== undefined) return stored;
     const opened = openNew(this.#loop, address, port);
     if (!opened.ok) throw new CannotListen(address, port, opened.error);
-    return this.keep(purpose, opened.value);
+    return this.store(purpose, opened.value);
   }
 
   /** Gives the manager a copy of what was just opened; returns `fd`. */
-  keep(purpose: Purpose, fd: number): number {
+  store(purpose: Purpose, fd: number): number {
     const name = nameOf(this.#thread, purpose);
-    this.#notifier?.tell(["FDSTORE=1", `FDNAME=${name}`], fd);
+    this.#notifier?.notify(["FDSTORE=1", `FDNAME=${name}`], fd);
     this.#names.set(fd, name);
     return fd;
   }
 
   /** Once a version is served: nobody will ask for what is left of these. */
-  retireRest(of: Kept): void {
-    for (const [key, fd] of this.#kept) {
+  retireRest(of: ListenerKind): void {
+    for (const [key, fd] of this.#stored) {
       if (kindOf(key) !== of) continue;
       this.#loop.unwatch(fd);
       endListener(this.#loop.libc, fd);
-      this.#kept.delete(key);
+      this.#stored.delete(key);
     }
   }
 }

@@ -10,20 +10,20 @@ import { type LocalServer, serveLocally } from "./local-http.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-local-"));
 afterAll(() => rmSync(directory, { recursive: true }));
-const answerWith = (body: string) => () => ({ status: 200, contentType: "text/plain", body });
+const respondWith = (body: string) => () => ({ status: 200, contentType: "text/plain", body });
 const GET = "GET / HTTP/1.1\r\nhost: agent\r\n\r\n";
 const unix = (name: string): string => join(directory, name);
 
 /** One request on a connection that is kept; `again` asks once more there. */
-async function keep(
+async function openConnection(
   path: string,
-): Promise<{ readonly ended: Promise<void>; ask(): Promise<string> }> {
+): Promise<{ readonly ended: Promise<void>; request(): Promise<string> }> {
   const socket = connect({ path });
   await new Promise<void>((resolve) => socket.once("connect", () => resolve()));
   const ended = new Promise<void>((resolve) => socket.once("end", () => resolve()));
   return {
     ended,
-    ask: () =>
+    request: () =>
       new Promise((resolve) => {
         socket.once("data", (bytes) => resolve(bytes.toString().split("\r\n\r\n")[1] ?? ""));
         socket.write(GET);
@@ -33,55 +33,59 @@ async function keep(
 
 test("the admin socket is for its owner and group alone, answers on kept connections, and replaces what a killed agent left", async () => {
   const path = unix("admin.sock");
-  serveLocally(listenLocally(path), answerWith("first")).close();
-  const server = serveLocally(listenLocally(path), answerWith("second"));
+  serveLocally(listenLocally(path), respondWith("first")).close();
+  const server = serveLocally(listenLocally(path), respondWith("second"));
   expect(statSync(path).mode & 0o777).toBe(0o660);
-  const client = await keep(path);
-  for (let i = 0; i < 3; i++) expect(await client.ask()).toBe("second");
+  const client = await openConnection(path);
+  for (let i = 0; i < 3; i++) expect(await client.request()).toBe("second");
   server.close();
 });
 
 test("a server that closes ends idle connections, and answers what was asked and who has not asked yet; its path, and a successor on its socket, stay", async () => {
   const path = unix("handed.sock");
-  const asked = Promise.withResolvers<void>();
+  const requested = Promise.withResolvers<void>();
   const old = Promise.withResolvers<string>();
-  let questions = 0;
+  let requests = 0;
   const first: LocalServer = serveLocally(listenLocally(path), async () => {
-    if (questions++ === 0) return answerWith("at once")();
-    asked.resolve();
-    return answerWith(await old.promise)();
+    if (requests++ === 0) return respondWith("at once")();
+    requested.resolve();
+    return respondWith(await old.promise)();
   });
-  const [idle, busy, late] = [await keep(path), await keep(path), await keep(path)];
-  expect(await idle.ask()).toBe("at once");
-  const answer = busy.ask();
-  await asked.promise;
+  const [idle, busy, late] = [
+    await openConnection(path),
+    await openConnection(path),
+    await openConnection(path),
+  ];
+  expect(await idle.request()).toBe("at once");
+  const response = busy.request();
+  await requested.promise;
   // As another process would have it: a descriptor of its own for the same socket.
   const { openLibrary } = await import("../sys/ffi.ts");
   const second = serveLocally(
     openLibrary("libc.so.6", { dup: "i32 i32" }).dup(first.fd),
-    answerWith("new"),
+    respondWith("new"),
   );
   first.close();
   await idle.ended;
   old.resolve("old");
-  expect(await Promise.all([answer, late.ask()])).toEqual(["old", "old"]);
+  expect(await Promise.all([response, late.request()])).toEqual(["old", "old"]);
   await Promise.all([busy.ended, late.ended]);
   expect(existsSync(path)).toBe(true);
-  for (let i = 0; i < 3; i++) expect(await (await keep(path)).ask()).toBe("new");
+  for (let i = 0; i < 3; i++) expect(await (await openConnection(path)).request()).toBe("new");
   second.close();
 });
 
 test("connections that ask nothing, or do not read their answer, keep no other out", async () => {
   const path = unix("crowded.sock");
-  const server = serveLocally(listenLocally(path), answerWith("x".repeat(4_000_000)));
+  const server = serveLocally(listenLocally(path), respondWith("x".repeat(4_000_000)));
   const open = (text: string): Promise<Socket> =>
     new Promise((resolve) => {
       const socket = connect({ path });
       socket.on("error", () => {}).pause();
       socket.once("connect", () => socket.write(text, () => resolve(socket)));
     });
-  const crowd = [];
-  for (let i = 0; i < 100; i++) crowd.push(await open(i % 2 === 0 ? "GET /" : GET));
+  const slowClients = [];
+  for (let i = 0; i < 100; i++) slowClients.push(await open(i % 2 === 0 ? "GET /" : GET));
   const reader = (
     await open("GET / HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n")
   ).resume();
@@ -91,17 +95,17 @@ test("connections that ask nothing, or do not read their answer, keep no other o
   });
   await new Promise((resolve) => reader.once("end", resolve));
   expect(bytes).toBeGreaterThan(4_000_000);
-  for (const socket of crowd) socket.destroy();
+  for (const socket of slowClients) socket.destroy();
   server.close();
 });
 
 test("a port that is taken, and a path that is too long, are told in words", async () => {
   const { createServer } = await import("node:net");
-  const taken = createServer();
-  await new Promise<void>((resolve) => taken.listen(0, "127.0.0.1", resolve));
-  const { port } = taken.address() as { port: number };
+  const occupant = createServer();
+  await new Promise<void>((resolve) => occupant.listen(0, "127.0.0.1", resolve));
+  const { port } = occupant.address() as { port: number };
   expect(() => listenOn("127.0.0.1", port)).toThrow(CannotListen);
-  taken.close();
+  occupant.close();
   expect(() => listenLocally(unix("x".repeat(120)))).toThrow("108 bytes");
 });
 

@@ -4,20 +4,20 @@
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createListener, type Server, type Socket } from "node:net";
 import { pipeline } from "node:stream/promises";
-import { Crowd } from "../../base/fair-set.ts";
+import { FairSet } from "../../base/fair-set.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 
-export interface LocalAnswer {
+export interface LocalResponse {
   readonly status: number;
   readonly contentType: string;
   /** Pieces are sent as the client reads them. */
   readonly body: string | AsyncIterable<string>;
 }
-export type Answerer = (
+export type LocalHandler = (
   method: string,
   target: string,
   socket: Socket,
-) => LocalAnswer | Promise<LocalAnswer>;
+) => LocalResponse | Promise<LocalResponse>;
 
 /** Makes the listener. It calls `accept` for each connection that may send requests. */
 export type MakeListener = (accept: (socket: Socket) => void) => Server;
@@ -42,14 +42,14 @@ const STREAMS_MAX = 8;
  *  connections may come from a listener that does. Its own time-outs do not run for those: the deadline here does. */
 export function serveLocally(
   fd: number,
-  answer: Answerer,
+  handle: LocalHandler,
   makeListener: MakeListener = createListener,
 ): LocalServer {
   /** Of connections that wait for a request. */
   const deadlines = new Map<Socket, ReturnType<typeof setTimeout>>();
   /** Those that have had an answer, and could do without another. */
   const served = new WeakSet<Socket>();
-  const open = new Crowd<Socket>(CONNECTIONS_MAX);
+  const open = new FairSet<Socket>(CONNECTIONS_MAX);
   /** Those whose answer is being made. */
   const busy = new WeakSet<Socket>();
   const send = sender();
@@ -75,15 +75,15 @@ export function serveLocally(
     response.once("close", () => {
       if (!socket.destroyed) limit(socket);
     });
-    const answered = await answer(request.method ?? "", request.url ?? "/", socket);
+    const result = await handle(request.method ?? "", request.url ?? "/", socket);
     busy.delete(socket);
-    await send(answered, request, response).catch(() => socket.destroy());
+    await send(result, request, response).catch(() => socket.destroy());
   });
   const listener = makeListener((socket) => {
     const caller = networkOf(socket.remoteAddress ?? "");
-    const room = open.makeRoom(caller, (one) => !busy.has(one));
-    if (typeof room === "object") room.ends.destroy();
-    if (room === "none") {
+    const admission = open.admit(caller, (one) => !busy.has(one));
+    if (typeof admission === "object") admission.evict.destroy();
+    if (admission === "none") {
       socket.destroy();
       return;
     }
@@ -112,9 +112,9 @@ const STREAM_MS = 60_000;
 
 /** The returned function rejects if the client leaves, is too slow, or must make room. */
 function sender() {
-  const streams = new Crowd<{ readonly caller: string; end(): void }>(STREAMS_MAX);
+  const streams = new FairSet<{ readonly caller: string; end(): void }>(STREAMS_MAX);
   return async (
-    { status, contentType, body }: LocalAnswer,
+    { status, contentType, body }: LocalResponse,
     request: IncomingMessage,
     response: ServerResponse,
   ): Promise<void> => {
@@ -124,10 +124,10 @@ function sender() {
     if (request.method === "HEAD") return void response.end();
     if (typeof body === "string") return void response.end(body);
     const caller = networkOf(request.socket.remoteAddress ?? "");
-    const room = streams.makeRoom(caller, () => true);
-    if (typeof room === "object") {
-      streams.delete(room.ends.caller, room.ends);
-      room.ends.end();
+    const admission = streams.admit(caller, () => true);
+    if (typeof admission === "object") {
+      streams.delete(admission.evict.caller, admission.evict);
+      admission.evict.end();
     }
     const abort = new AbortController();
     const stream = { caller, end: () => abort.abort() };
@@ -149,14 +149,14 @@ async function sendPieces(
   options: { readonly signal: AbortSignal },
 ): Promise<void> {
   if (!/\bgzip(?!\s*;\s*q=0(?![.\d]*[1-9]))/.test(headers["accept-encoding"] ?? ""))
-    return pipeline(takingTurns(body), response, options);
+    return pipeline(yieldingBetween(body), response, options);
   const { createGzip } = await import("node:zlib");
   response.setHeader("content-encoding", "gzip");
-  return pipeline(takingTurns(body), createGzip({ level: 1 }), response, options);
+  return pipeline(yieldingBetween(body), createGzip({ level: 1 }), response, options);
 }
 
 /** Gossip runs on this thread, so it gets a turn after each piece. */
-async function* takingTurns(pieces: AsyncIterable<string>): AsyncGenerator<string> {
+async function* yieldingBetween(pieces: AsyncIterable<string>): AsyncGenerator<string> {
   for await (const piece of pieces) {
     yield piece;
     await new Promise((resolve) => setImmediate(resolve));

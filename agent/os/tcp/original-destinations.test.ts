@@ -18,7 +18,7 @@ test("a thread tells where its open connections were going, and nothing of a num
       const accepted = Promise.withResolvers<TcpStream>();
       const listener = listenOn(loop, "127.0.0.1", 0, {
         onAccept(stream) {
-          calls.note(stream, there(port));
+          calls.record(stream, there(port));
           accepted.resolve(stream);
         },
       });
@@ -45,7 +45,7 @@ test("a thread tells where its open connections were going, and nothing of a num
   const second = await two.client();
   const { fd } = await two.accepted;
   // The number that the first thread remembers, whichever the kernel chose.
-  one.calls.note({ fd }, there(80));
+  one.calls.record({ fd }, there(80));
   expect(one.calls.list()).toEqual([]);
   expect(two.calls.list()).toEqual([{ from: second.from, at: two.at, to: there(81) }] as never);
   for (const { end } of [first, second]) end();
@@ -90,7 +90,7 @@ test("a caller gets the reset while a starting child process still holds the age
   let copy = -1;
   const listener = listenOn(loop, "127.0.0.1", 0, {
     onAccept(stream) {
-      calls.note(stream, there(80));
+      calls.record(stream, there(80));
       copy = loop.libc.fcntl(stream.fd, F_DUPFD_CLOEXEC, 0);
       stream.handler = { ...IGNORE, onData: () => stream.reset() };
     },

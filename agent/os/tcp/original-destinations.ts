@@ -18,7 +18,7 @@ export interface RedirectedCall {
 }
 
 /** By all threads that answered. */
-export interface ToldCalls {
+export interface ReportedCalls {
   readonly calls: readonly RedirectedCall[];
   /** False: some thread is too busy to answer, and may have more. */
   readonly isWhole: boolean;
@@ -36,10 +36,10 @@ export class RedirectedCalls {
 
   constructor(loop: Loop) {
     this.#loop = loop;
-    loop.onReset = (fd) => this.#noteReset(fd);
+    loop.onReset = (fd) => this.#onReset(fd);
   }
 
-  #noteReset(fd: number): void {
+  #onReset(fd: number): void {
     const ends = this.#addresses[fd] === undefined ? undefined : endsOf(this.#loop, fd);
     if (ends === undefined) return;
     const isFirst = this.#reset.push({ fd, at: ends.own, from: ends.peer }) === 1;
@@ -53,14 +53,18 @@ export class RedirectedCalls {
     const calls = this.#reset.splice(0);
     for (const { fd } of calls) {
       this.#loop.unwatch(fd); // or the reset's event could reach the next owner of this number
-      resetShared(this.#loop.room, fd);
+      resetShared(this.#loop.scratch, fd);
     }
     this.#conntrack ??= new ConntrackSocket();
-    for (const call of calls) this.#conntrack.forget(call);
+    for (const call of calls) this.#conntrack.delete(call);
   }
 
   /** Call for each connection that a listener accepts, since a descriptor's number is used again. */
-  note({ fd }: { readonly fd: number }, to: OriginalDestination | undefined, workload = ""): void {
+  record(
+    { fd }: { readonly fd: number },
+    to: OriginalDestination | undefined,
+    workload = "",
+  ): void {
     this.#addresses[fd] = to?.address;
     this.#ports[fd] = to?.port ?? 0;
     this.#workloads[fd] = workload;

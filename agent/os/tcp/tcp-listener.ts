@@ -25,7 +25,7 @@ export interface TcpAcceptor {
 /** Accepts that one listener may make a turn: the rest waits in the kernel's queue. */
 const ACCEPTS_MAX = 64;
 /** How long a listener rests when the process has no file descriptor left. */
-const EXHAUSTED_REST_MS = 100;
+const EXHAUSTED_PAUSE_MS = 100;
 
 export class TcpListener implements Watcher {
   readonly #loop: Loop;
@@ -52,7 +52,7 @@ export class TcpListener implements Watcher {
       const fd = accept(this.#loop, this.fd);
       if (fd < 0) {
         const code = errnoName(this.#loop.errno());
-        if (code === "EMFILE" || code === "ENFILE") this.#rest();
+        if (code === "EMFILE" || code === "ENFILE") this.#pause();
         return;
       }
       this.#accepted(fd, {
@@ -63,32 +63,32 @@ export class TcpListener implements Watcher {
   }
 
   /** Takes a connection over that another thread accepted at the same port. `begins` is called before the acceptor is. */
-  adopt(fd: number, begins: (stream: TcpStream) => void): void {
+  adopt(fd: number, onStream: (stream: TcpStream) => void): void {
     this.#loop.unwatch(fd); // held for this thread since the other let go of it
     const ends = endsOf(this.#loop, fd);
     if (ends === undefined) this.#loop.closeLater(fd);
-    else this.#accepted(fd, ends.peer, begins);
+    else this.#accepted(fd, ends.peer, onStream);
   }
 
-  #accepted(fd: number, peer: OriginalDestination, begins?: (stream: TcpStream) => void): void {
+  #accepted(fd: number, peer: OriginalDestination, onStream?: (stream: TcpStream) => void): void {
     const own = this.#port === undefined ? undefined : localEnd(this.#loop, fd);
     const original =
       own === undefined || own.port === this.#port
         ? originalDestination(this.#loop, fd, peer.address.includes(":"))
         : { ...own, isOwn: true as const };
     const stream = new TcpStream(this.#loop, fd, IGNORE, peer, false);
-    begins?.(stream);
+    onStream?.(stream);
     this.#acceptor.onAccept(stream, original);
   }
 
-  #rest(): void {
+  #pause(): void {
     this.exhausted++;
     this.#loop.unwatch(this.fd);
-    this.#loop.wheel.after(EXHAUSTED_REST_MS, () => this.#loop.watch(this.fd, this, "level"));
+    this.#loop.wheel.after(EXHAUSTED_PAUSE_MS, () => this.#loop.watch(this.fd, this, "level"));
   }
 
   /** A successor has the socket too: what waits in the queue, and all that comes, is its own. */
-  giveAway(): void {
+  handOver(): void {
     this.#loop.unwatch(this.fd);
     this.#loop.closeLater(this.fd);
   }

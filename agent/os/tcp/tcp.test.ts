@@ -39,9 +39,9 @@ function suite(usesUring: boolean): void {
     stream.handler = {
       ...quiet,
       onData(_s, bytes, start, end) {
-        const taken = stream.write(bytes, start, end);
-        if (taken === end - start) return;
-        left = bytes.slice(start + taken, end);
+        const written = stream.write(bytes, start, end);
+        if (written === end - start) return;
+        left = bytes.slice(start + written, end);
         stream.pause();
       },
       onWritable: flush,
@@ -206,12 +206,12 @@ function suite(usesUring: boolean): void {
   const PIECE = 1_000;
   /** Writes numbered pieces until the kernel takes no more; how many bytes write() took. */
   function fill(stream: Stream): number {
-    let taken = 0;
+    let written = 0;
     for (let piece = 0; ; piece++) {
       const bytes = new Uint8Array(PIECE).fill(piece & 255);
       const count = stream.write(bytes, 0, PIECE);
-      taken += count;
-      if (count < PIECE) return taken;
+      written += count;
+      if (count < PIECE) return written;
     }
   }
 
@@ -229,14 +229,14 @@ function suite(usesUring: boolean): void {
   for (const how of ["close", "endWrite"] as const) {
     test(`what write() took from a peer that does not read arrives whole and in order after ${how}()`, async () => {
       const { stream, client } = await accepted();
-      const taken = fill(stream);
-      expect(taken).toBeGreaterThan(PIECE);
+      const written = fill(stream);
+      expect(written).toBeGreaterThan(PIECE);
       stream[how]();
       // A thread that ends now would take with it what the kernel has not taken.
-      expect(loop.leftovers).toBe(how === "close" && usesUring ? 1 : 0);
+      expect(loop.lingeringStreams).toBe(how === "close" && usesUring ? 1 : 0);
       const got = await readAll(client);
-      expect(loop.leftovers).toBe(0);
-      expect(got.length).toBe(taken);
+      expect(loop.lingeringStreams).toBe(0);
+      expect(got.length).toBe(written);
       expect(got.every((byte, i) => byte === (Math.floor(i / PIECE) & 255))).toBe(true);
       client.destroy();
       stream.close();
@@ -245,14 +245,14 @@ function suite(usesUring: boolean): void {
 
   test("a stream that another one's event pauses shows nothing until it is resumed, and then all of it", async () => {
     const pairs = await Promise.all(Array.from({ length: 8 }, accepted));
-    const shown = pairs.map(() => "");
+    const delivered = pairs.map(() => "");
     let isFirst = true;
     const resumed = Promise.withResolvers<void>();
     pairs.forEach(({ stream }, i) => {
       stream.handler = {
         ...quiet,
         onData(_s, bytes, start, end) {
-          shown[i] += Buffer.from(bytes.slice(start, end)).toString();
+          delivered[i] += Buffer.from(bytes.slice(start, end)).toString();
           if (isFirst) {
             isFirst = false;
             for (const other of pairs) if (other.stream !== stream) other.stream.pause();
@@ -265,7 +265,7 @@ function suite(usesUring: boolean): void {
       pairs.map(({ client }, i) => new Promise((resolve) => client.write(`hello ${i}`, resolve))),
     );
     await resumed.promise;
-    expect(shown.filter((text) => text !== "")).toHaveLength(1);
+    expect(delivered.filter((text) => text !== "")).toHaveLength(1);
     const rest = pairs.map(
       ({ stream }, i) =>
         new Promise<void>((resolve) => {
@@ -274,15 +274,15 @@ function suite(usesUring: boolean): void {
             ...handler,
             onData: (s, bytes, start, end) => {
               handler.onData(s, bytes, start, end);
-              if (shown[i] === `hello ${i}`) resolve();
+              if (delivered[i] === `hello ${i}`) resolve();
             },
           };
-          if (shown[i] !== "") resolve();
+          if (delivered[i] !== "") resolve();
         }),
     );
     for (const { stream } of pairs) stream.resume();
     await Promise.all(rest);
-    expect(shown).toEqual(pairs.map((_, i) => `hello ${i}`));
+    expect(delivered).toEqual(pairs.map((_, i) => `hello ${i}`));
     for (const { stream, client } of pairs) {
       stream.close();
       client.destroy();
@@ -317,7 +317,7 @@ function suite(usesUring: boolean): void {
   });
 
   test("what a turn said has left when its end is told: whoever hears of it may end the thread", async () => {
-    let hasSaid = false;
+    let hasWritten = false;
     const listener = listenOn(loop, "127.0.0.1", 0, {
       onAccept: (stream) => {
         stream.handler = {
@@ -325,7 +325,7 @@ function suite(usesUring: boolean): void {
           onData(_s, bytes, start, end) {
             stream.write(bytes, start, end);
             stream.close();
-            hasSaid = true;
+            hasWritten = true;
           },
         };
       },
@@ -335,9 +335,9 @@ function suite(usesUring: boolean): void {
     if (!fd.ok) throw new Error(fd.error);
     const client = new TcpStream(loop, fd.value, quiet, { address: "127.0.0.1", port }, true);
     const arrived = new Promise<number>((resolve) => {
-      loop.onTurnEnd = () => {
-        if (!hasSaid) return;
-        loop.onTurnEnd = () => {};
+      loop.onIterationEnd = () => {
+        if (!hasWritten) return;
+        loop.onIterationEnd = () => {};
         resolve(loop.libc.recv(client.fd, loop.at(RECEIVE_AT), 100, 0));
       };
     });
@@ -384,7 +384,7 @@ function suite(usesUring: boolean): void {
 
   test("a peer that is gone when a queued message leaves is told as a failure", async () => {
     const { stream, client } = await accepted();
-    const told = new Promise<CloseReason>((resolve) => {
+    const closed = new Promise<CloseReason>((resolve) => {
       stream.handler = { ...quiet, onClose: (_s, reason) => resolve(reason) };
     });
     client.resetAndDestroy();
@@ -394,6 +394,6 @@ function suite(usesUring: boolean): void {
       setImmediate(again);
     };
     again();
-    expect((await told).is).toBe("failed");
+    expect((await closed).is).toBe("failed");
   });
 }

@@ -10,7 +10,7 @@
 // received has been read.
 
 import type { CloseReason, StreamHandler } from "../../base/net/net.ts";
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import {
   type MovableStream,
   type MovedEnd,
@@ -45,7 +45,7 @@ const READ_BYTES = 32_768;
 /** Reads that one socket may make before the others, and the runtime, get their turn. */
 const READS_MAX = 8;
 /** How long what was taken from write() may outlive close(). */
-const LEFTOVER_MAX_MS = 30_000;
+const LINGER_MAX_MS = 30_000;
 /** Where bytes that do not lie in the arena are copied before they are sent: the end of scratch, which builders do not reach. */
 const COPY_BYTES = 65_536;
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - COPY_BYTES;
@@ -56,15 +56,15 @@ const POISON = 0xdb;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 /** What only few streams ever have. */
-interface Rest {
+interface RareState {
   /** Taken by write(), and not by the kernel. */
   unsent: Uint8Array | undefined;
   /** Received while another stream's event paused this one. */
-  held: Uint8Array | undefined;
+  undelivered: Uint8Array | undefined;
   /** endWrite() was called: our direction ends once all is sent. */
   isEnding: boolean;
   /** `guarded`: the kernel resets the socket unless we close it in order. `shared`: another process may also hold a copy. */
-  keeping: "plain" | "guarded" | "shared";
+  closeMode: "plain" | "guarded" | "shared";
 }
 
 /** Each idle connection has one of these, so its fields are counted: 12 fill the runtime's next size of object (112 bytes). */
@@ -85,7 +85,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   /** EPOLLERR came. */
   #hasError = false;
   #isQueued = false;
-  #rest: Rest | undefined;
+  #rare: RareState | undefined;
   peerAddress: string;
   peerPort: number;
 
@@ -128,7 +128,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   onReady(events: number): void {
     if (this.#isOver) {
-      if (this.#state === "closing") this.#sendRest();
+      if (this.#state === "closing") this.#sendUnsent();
       return;
     }
     this.#isQueued = false;
@@ -158,11 +158,11 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       this.#isReadable = true;
       this.#queue();
     } else if (result <= 0) this.#readNothing(-result);
-    else if (this.#reading === "paused") this.#hold(at, result);
+    else if (this.#reading === "paused") this.#bufferUndelivered(at, result);
     else {
       this.#isReadable = result === SLOT_BYTES;
       if (this.#isReadable) this.#reading = "alone";
-      this.#show(at, result);
+      this.#deliver(at, result);
       if (this.#isReadable) this.#read();
     }
   }
@@ -185,7 +185,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   #becomeWritable(): void {
-    if (!this.#sendRest()) return;
+    if (!this.#sendUnsent()) return;
     this.#writing = "free";
     this.handler.onWritable(this);
   }
@@ -193,7 +193,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   // ---- reading
 
   #read(): void {
-    this.#showHeld();
+    this.#deliverBuffered();
     for (let reads = 0; reads < READS_MAX; reads++) {
       if (this.#reading === "paused" || this.#isOver || !this.#readOnce()) return;
     }
@@ -213,43 +213,43 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     // failed write is to be told once all is read. Known before it is shown: the handler may ask.
     const isMore = count === READ_BYTES || this.#peerEnd !== "none" || this.#writing === "failed";
     this.#isReadable &&= isMore;
-    this.#show(RECEIVE_AT, count);
+    this.#deliver(RECEIVE_AT, count);
     return this.#isReadable;
   }
 
-  #show(at: number, count: number): void {
+  #deliver(at: number, count: number): void {
     const { bytes } = this.#loop.arena;
     this.handler.onData(this, bytes, at, at + count);
-    if (isPoisoned) bytes.fill(POISON, at, at + count + EDIT_ROOM);
+    if (isPoisoned) bytes.fill(POISON, at, at + count + EDIT_HEADROOM);
   }
 
-  #hold(at: number, count: number): void {
-    this.#theRest.held = this.#loop.arena.bytes.slice(at, at + count);
+  #bufferUndelivered(at: number, count: number): void {
+    this.#rareState.undelivered = this.#loop.arena.bytes.slice(at, at + count);
     this.#isReadable = true; // so that resume() looks
   }
 
-  #showHeld(): void {
-    const held = this.#rest?.held;
-    if (held === undefined) return;
-    this.#theRest.held = undefined;
-    this.#loop.arena.bytes.set(held, RECEIVE_AT);
-    this.#show(RECEIVE_AT, held.length);
+  #deliverBuffered(): void {
+    const undelivered = this.#rare?.undelivered;
+    if (undelivered === undefined) return;
+    this.#rareState.undelivered = undefined;
+    this.#loop.arena.bytes.set(undelivered, RECEIVE_AT);
+    this.#deliver(RECEIVE_AT, undelivered.length);
   }
 
   /** `code`: 0 for the end of the stream, else an errno. */
   #readNothing(code: number): void {
     this.#isReadable = false;
     if (code === 0 && this.#writing !== "failed") {
-      const wasTold = this.#peerEnd === "told";
+      const wasDelivered = this.#peerEnd === "told";
       this.#peerEnd = "told";
-      if (!wasTold) this.handler.onEnd(this);
-      if (wasTold || this.#hasError) this.#lookForReset();
+      if (!wasDelivered) this.handler.onEnd(this);
+      if (wasDelivered || this.#hasError) this.#checkForReset();
     } else if (code !== 0 && code !== EAGAIN) this.#end({ is: "failed", code: errnoName(code) });
     else if (this.#writing === "failed") this.#end({ is: "failed", code: "EPIPE" });
   }
 
   /** Behind a FIN the kernel tells of a reset by an event alone: recv() goes on saying that the stream has ended. */
-  #lookForReset(): void {
+  #checkForReset(): void {
     if (this.#isOver) return;
     const failure = takeError(this.#loop, this.fd);
     if (failure !== undefined) this.#end({ is: "failed", code: failure });
@@ -296,9 +296,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (result === length) this.#allSent();
     else if (result >= 0 || result === -EAGAIN) {
       const from = at + Math.max(0, result);
-      this.#theRest.unsent = this.#loop.arena.bytes.slice(from, at + length);
+      this.#rareState.unsent = this.#loop.arena.bytes.slice(from, at + length);
       this.#writing = "blocked";
-      this.#limitRest();
+      this.#limitLinger();
     } else this.#cannotSend();
   }
 
@@ -311,9 +311,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
         at === 0 && length === bytes.length ? bytes : bytes.subarray(at, at + length),
         COPY_AT,
       );
-      const taken = this.#send(COPY_AT, length);
-      at += taken;
-      if (taken < length) break;
+      const sent = this.#send(COPY_AT, length);
+      at += sent;
+      if (sent < length) break;
     }
     return at - start;
   }
@@ -329,13 +329,13 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   /** True: nothing is left. */
-  #sendRest(): boolean {
-    const unsent = this.#rest?.unsent;
+  #sendUnsent(): boolean {
+    const unsent = this.#rare?.unsent;
     if (unsent === undefined) return true;
     this.#loop.arena.bytes.set(unsent, COPY_AT);
     const count = this.#send(COPY_AT, unsent.length);
     if (this.#state === "closed" || this.#writing === "failed") return false;
-    this.#theRest.unsent = count === unsent.length ? undefined : unsent.slice(count);
+    this.#rareState.unsent = count === unsent.length ? undefined : unsent.slice(count);
     if (count < unsent.length) return false;
     this.#allSent();
     return true;
@@ -343,7 +343,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   #allSent(): void {
     if (this.#state === "closing") this.#release();
-    else if (this.#rest?.isEnding === true) this.#loop.libc.shutdown(this.fd, SHUT_WR);
+    else if (this.#rare?.isEnding === true) this.#loop.libc.shutdown(this.fd, SHUT_WR);
   }
 
   /** The peer is gone, but may have answered first: read on, and report when nothing is left. */
@@ -353,30 +353,35 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       return;
     }
     this.#writing = "failed";
-    if (this.#rest !== undefined) this.#rest.unsent = undefined;
+    if (this.#rare !== undefined) this.#rare.unsent = undefined;
     this.#isReadable = true;
     this.#queue();
   }
 
-  get #theRest(): Rest {
-    this.#rest ??= { unsent: undefined, held: undefined, isEnding: false, keeping: "plain" };
-    return this.#rest;
+  get #rareState(): RareState {
+    this.#rare ??= {
+      unsent: undefined,
+      undelivered: undefined,
+      isEnding: false,
+      closeMode: "plain",
+    };
+    return this.#rare;
   }
 
   get #hasUnsent(): boolean {
-    return this.#writing === "queued" || this.#rest?.unsent !== undefined;
+    return this.#writing === "queued" || this.#rare?.unsent !== undefined;
   }
 
   /** Unsent bytes may outlive close() for so long. Then they are lost, so the peer gets a reset. */
-  #limitRest(): void {
-    if (this.#state === "closing") this.#loop.wheel.after(LEFTOVER_MAX_MS, () => this.#abort());
+  #limitLinger(): void {
+    if (this.#state === "closing") this.#loop.wheel.after(LINGER_MAX_MS, () => this.#abort());
   }
 
   // ---- the end
 
   endWrite(): void {
     if (this.#state !== "open") return;
-    if (this.#hasUnsent) this.#theRest.isEnding = true;
+    if (this.#hasUnsent) this.#rareState.isEnding = true;
     else this.#loop.libc.shutdown(this.fd, SHUT_WR);
   }
 
@@ -387,29 +392,29 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       return;
     }
     this.#state = "closing";
-    this.#loop.leftovers++;
-    if (this.#writing !== "queued") this.#limitRest();
+    this.#loop.lingeringStreams++;
+    if (this.#writing !== "queued") this.#limitLinger();
   }
 
   /** Its descriptor is the caller's from here on, and no event follows. Only in an event that showed all that was received. */
   handOff(): number {
     this.#state = "closed";
-    this.#rest = undefined;
+    this.#rare = undefined;
     this.#loop.unwatch(this.fd);
     return this.fd;
   }
 
   /** All that came was shown, and all that was written has left. */
-  get #isStill(): boolean {
+  get #isQuiescent(): boolean {
     const isRead = !this.#isReadable && !this.#isQueued && this.#reading !== "paused";
     const isWritten = this.#writing === "free" && !this.#hasUnsent;
     return this.#state === "open" && this.#peerEnd === "none" && isRead && isWritten;
   }
 
-  release(mayGo: (fd: number) => boolean): boolean {
-    const isHeld =
-      this.#hasError || this.#rest?.held !== undefined || this.#rest?.isEnding === true;
-    if (!this.#isStill || isHeld || !mayGo(this.fd)) return false;
+  release(mayRelease: (fd: number) => boolean): boolean {
+    const hasPending =
+      this.#hasError || this.#rare?.undelivered !== undefined || this.#rare?.isEnding === true;
+    if (!this.#isQuiescent || hasPending || !mayRelease(this.fd)) return false;
     this.handOff();
     return true;
   }
@@ -421,22 +426,22 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   hasUndelivered(exceptBytes: number): boolean {
     if (this.#writing === "queued") this.#loop.batch?.run();
     if (!this.isOpen || this.#writing === "failed") return false;
-    const unsentBytes = this.#rest?.unsent?.length ?? 0;
-    return unackedBytes(this.#loop.room, this.fd) + unsentBytes > exceptBytes;
+    const unsentBytes = this.#rare?.unsent?.length ?? 0;
+    return unackedBytes(this.#loop.scratch, this.fd) + unsentBytes > exceptBytes;
   }
 
   #abort(): void {
     if (this.#state === "closed") return;
     setResetOnClose(this.#loop, this.fd);
     this.#loop.onReset(this.fd);
-    if (this.#rest?.keeping === "shared") this.#loop.batch?.run(); // as before any close
+    if (this.#rare?.closeMode === "shared") this.#loop.batch?.run(); // as before any close
     this.#release(true);
   }
 
   resetIfAbandoned(): void {
-    if (this.#isOver || this.#theRest.keeping !== "plain") return;
-    this.#theRest.keeping = "guarded";
-    setResetByDefault(this.#loop.room, this.fd, true);
+    if (this.#isOver || this.#rareState.closeMode !== "plain") return;
+    this.#rareState.closeMode = "guarded";
+    setResetByDefault(this.#loop.scratch, this.fd, true);
   }
 
   // ---- moving
@@ -453,22 +458,22 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   moveOut(): MovedEnd {
     if (this.#writing === "queued") this.#loop.batch?.run();
-    const { unsent = NO_BYTES, held = NO_BYTES } = this.#rest ?? {};
-    setResetByDefault(this.#loop.room, this.fd, true);
+    const { unsent = NO_BYTES, undelivered = NO_BYTES } = this.#rare ?? {};
+    setResetByDefault(this.#loop.scratch, this.fd, true);
     this.handOff();
-    return { end: this.#record, unsent, unread: held };
+    return { end: this.#record, unsent, unread: undelivered };
   }
 
-  describeKept(): MovedSocket | "later" | "never" {
+  checkpoint(): MovedSocket | "later" | "never" {
     if (!this.canMove) return "never";
-    if (this.#hasUnsent || this.#rest?.held !== undefined) return "later";
-    const counters = readCounters(this.#loop.room, this.fd);
+    if (this.#hasUnsent || this.#rare?.undelivered !== undefined) return "later";
+    const counters = readCounters(this.#loop.scratch, this.fd);
     return counters === undefined ? "never" : { ...this.#record, counters };
   }
 
-  markKept(): void {
+  markCheckpointed(): void {
     this.resetIfAbandoned();
-    this.#theRest.keeping = "shared";
+    this.#rareState.closeMode = "shared";
   }
 
   get #record(): MovedSocket {
@@ -477,15 +482,15 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   #release(isReset = false): void {
     if (this.#state === "closed") return;
-    const keeping = this.#rest?.keeping;
-    if (keeping === "shared") {
+    const closeMode = this.#rare?.closeMode;
+    if (closeMode === "shared") {
       this.#loop.unwatch(this.fd); // epoll forgets a socket only with its last copy
-      (isReset ? resetShared : endShared)(this.#loop.room, this.fd);
-    } else if (keeping === "guarded" && !isReset)
-      setResetByDefault(this.#loop.room, this.fd, false);
-    if (this.#state === "closing") this.#loop.leftovers--;
+      (isReset ? resetShared : endShared)(this.#loop.scratch, this.fd);
+    } else if (closeMode === "guarded" && !isReset)
+      setResetByDefault(this.#loop.scratch, this.fd, false);
+    if (this.#state === "closing") this.#loop.lingeringStreams--;
     this.#state = "closed";
-    this.#rest = undefined;
+    this.#rare = undefined;
     this.#loop.closeLater(this.fd);
   }
 

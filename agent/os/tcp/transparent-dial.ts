@@ -16,22 +16,22 @@ const MISSING_FOR_MS = 20;
 /** Addresses remembered as local or foreign. */
 const REMEMBERED_MAX = 4_096;
 /** Documentation addresses, which no host has (RFC 5737, RFC 3849). */
-const ELSEWHERE = { ip: "192.0.2.1", ip6: "2001:db8::1" } as const;
+const FOREIGN_ADDRESS = { ip: "192.0.2.1", ip6: "2001:db8::1" } as const;
 
 /**
  * caller    apps see their callers
  * reserved  they see an address that nobody trusts
  * none      there is no way back from either: the redirect is not there
  */
-type Sight = "caller" | "reserved" | "none";
+type SourceMode = "caller" | "reserved" | "none";
 
 export class AppDials {
   readonly #loop: Loop;
   readonly #isRedirected: boolean;
-  #askedMs = Number.NEGATIVE_INFINITY;
-  #sight: Record<Family, Sight> = { ip: "none", ip6: "none" };
+  #refreshedMs = Number.NEGATIVE_INFINITY;
+  #mode: Record<Family, SourceMode> = { ip: "none", ip6: "none" };
   /** With all routes in place. */
-  #bestSight: Sight = "caller";
+  #bestMode: SourceMode = "caller";
   readonly #own = new Map<string, boolean>();
 
   /** `isRedirected`: this host has a redirect, or will have it in a moment. */
@@ -43,7 +43,7 @@ export class AppDials {
   /** Undefined: no address will do, so the app cannot be dialled now. */
   from(caller: string, port: number, app: string, mark = APP_MARK): DialFrom | undefined {
     const nowMs = this.#loop.nowMs();
-    if (nowMs - this.#askedMs > KNOWN_FOR_MS) this.#ask(nowMs);
+    if (nowMs - this.#refreshedMs > KNOWN_FOR_MS) this.#refresh(nowMs);
     const family = isIpv6Text(app) ? "ip6" : "ip";
     const isSameFamily = isIpv6Text(caller) === isIpv6Text(app);
     const isPublished = mark !== APP_MARK;
@@ -53,27 +53,26 @@ export class AppDials {
       this.#own.delete(caller);
       return undefined;
     }
-    const isMissing = this.#isRedirected && this.#sight[family] !== this.#bestSight;
-    if (isMissing && nowMs - this.#askedMs > MISSING_FOR_MS) this.#ask(nowMs);
-    const sight = this.#sight[family];
-    if (sight === "caller" && isSameFamily && !isLinkLocal(caller))
-      return { address: caller, port, isBorrowed: true, mark, isPublished };
-    if (sight !== "none")
-      return { address: RESERVED_CALLER[family], isBorrowed: true, isPublished };
+    const isMissing = this.#isRedirected && this.#mode[family] !== this.#bestMode;
+    if (isMissing && nowMs - this.#refreshedMs > MISSING_FOR_MS) this.#refresh(nowMs);
+    const mode = this.#mode[family];
+    if (mode === "caller" && isSameFamily && !isLinkLocal(caller))
+      return { address: caller, port, isNonLocal: true, mark, isPublished };
+    if (mode !== "none") return { address: RESERVED_CALLER[family], isNonLocal: true, isPublished };
     if (this.#isRedirected) return undefined;
     return { address: isLoopback(app) ? outwardAddress(family, app) : app };
   }
 
-  #ask(nowMs: number): void {
-    this.#askedMs = nowMs;
+  #refresh(nowMs: number): void {
+    this.#refreshedMs = nowMs;
     this.#own.clear();
     const isAllowed = CALLER_SYSCTLS.every(isOn);
-    this.#bestSight = isAllowed ? "caller" : "reserved";
-    this.#sight = { ip: this.#sightOf("ip", isAllowed), ip6: this.#sightOf("ip6", isAllowed) };
+    this.#bestMode = isAllowed ? "caller" : "reserved";
+    this.#mode = { ip: this.#modeOf("ip", isAllowed), ip6: this.#modeOf("ip6", isAllowed) };
   }
 
-  #sightOf(family: Family, isAllowed: boolean): Sight {
-    if (isAllowed && isLocalAddress(this.#loop, ELSEWHERE[family], APP_MARK)) return "caller";
+  #modeOf(family: Family, isAllowed: boolean): SourceMode {
+    if (isAllowed && isLocalAddress(this.#loop, FOREIGN_ADDRESS[family], APP_MARK)) return "caller";
     return isLocalAddress(this.#loop, RESERVED_CALLER[family]) ? "reserved" : "none";
   }
 

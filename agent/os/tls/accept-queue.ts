@@ -5,7 +5,7 @@ import type { Loop } from "../loop/loop.ts";
 import { HANDSHAKE_STEPS } from "../sys/runtime.ts";
 
 /** Who waited longer has given up, or will have before it is done: what there is goes to those who have not. */
-const WAIT_MOST_MS = 2_000;
+const WAIT_MS_MAX = 2_000;
 
 export interface HandshakeWaiter {
   /** Whose it is: callers that wait take turns, so that one with many does not delay the others. */
@@ -20,74 +20,74 @@ export interface HandshakeWaiter {
 
 interface Waiting {
   readonly since: number;
-  readonly who: HandshakeWaiter;
+  readonly waiter: HandshakeWaiter;
 }
 
-export class HandshakeTurns {
+export class HandshakeQueue {
   readonly #loop: Pick<Loop, "nowMs" | "yieldSoon">;
-  readonly #stepsATurn: number;
-  readonly #nextTurn: (call: () => void) => void;
+  readonly #stepsPerIteration: number;
+  readonly #schedule: (call: () => void) => void;
   /** By caller, that one first whose turn is next. */
   readonly #waiting = new Map<string, Waiting[]>();
   #stepsLeft: number;
-  #isTurnAwaited = false;
+  #isScheduled = false;
 
   constructor(
     loop: Pick<Loop, "nowMs" | "yieldSoon">,
-    stepsATurn = HANDSHAKE_STEPS,
-    nextTurn: (call: () => void) => void = setImmediate,
+    stepsPerIteration = HANDSHAKE_STEPS,
+    schedule: (call: () => void) => void = setImmediate,
   ) {
     this.#loop = loop;
-    this.#stepsATurn = stepsATurn;
-    this.#stepsLeft = stepsATurn;
-    this.#nextTurn = nextTurn;
+    this.#stepsPerIteration = stepsPerIteration;
+    this.#stepsLeft = stepsPerIteration;
+    this.#schedule = schedule;
   }
 
   /** True: it may begin at once, and is not called. */
-  ask(who: HandshakeWaiter): boolean {
-    const mayBegin = this.#waiting.size === 0 && who.handshakeSteps <= this.#stepsLeft;
-    const waiting = this.#waiting.get(who.caller);
-    const one = { since: this.#loop.nowMs(), who };
-    if (mayBegin) this.#stepsLeft -= who.handshakeSteps;
-    else if (waiting === undefined) this.#waiting.set(who.caller, [one]);
+  request(waiter: HandshakeWaiter): boolean {
+    const mayBegin = this.#waiting.size === 0 && waiter.handshakeSteps <= this.#stepsLeft;
+    const waiting = this.#waiting.get(waiter.caller);
+    const one = { since: this.#loop.nowMs(), waiter };
+    if (mayBegin) this.#stepsLeft -= waiter.handshakeSteps;
+    else if (waiting === undefined) this.#waiting.set(waiter.caller, [one]);
     else waiting.push(one);
-    this.#awaitTurn();
+    this.#scheduleDrain();
     return mayBegin;
   }
 
-  #awaitTurn(): void {
+  #scheduleDrain(): void {
     if (this.#waiting.size > 0) this.#loop.yieldSoon();
-    if (this.#isTurnAwaited) return;
-    this.#isTurnAwaited = true;
-    this.#nextTurn(this.#turn);
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+    this.#schedule(this.#drain);
   }
 
-  readonly #turn = (): void => {
-    this.#isTurnAwaited = false;
-    this.#stepsLeft = this.#stepsATurn;
+  readonly #drain = (): void => {
+    this.#isScheduled = false;
+    this.#stepsLeft = this.#stepsPerIteration;
     // A caller that is served goes to the end of the map, and comes up again in this very loop.
     for (const [caller, waiting] of this.#waiting) {
       const [next] = waiting;
-      if (next !== undefined && next.who.handshakeSteps > this.#stepsLeft) break;
+      if (next !== undefined && next.waiter.handshakeSteps > this.#stepsLeft) break;
       waiting.shift();
       this.#waiting.delete(caller);
       if (waiting.length > 0) this.#waiting.set(caller, waiting);
       if (next !== undefined) this.#serve(next);
     }
-    if (this.#waiting.size > 0) this.#awaitTurn();
+    if (this.#waiting.size > 0) this.#scheduleDrain();
   };
 
-  #serve({ since, who }: Waiting): void {
-    const isLate = this.#loop.nowMs() - since > WAIT_MOST_MS;
-    if (isLate && who.refuseHandshake !== undefined) who.refuseHandshake();
-    else if (who.beginHandshake()) this.#stepsLeft -= who.handshakeSteps;
+  #serve({ since, waiter }: Waiting): void {
+    const isLate = this.#loop.nowMs() - since > WAIT_MS_MAX;
+    if (isLate && waiter.refuseHandshake !== undefined) waiter.refuseHandshake();
+    else if (waiter.beginHandshake()) this.#stepsLeft -= waiter.handshakeSteps;
   }
 }
 
-const ofLoops = new WeakMap<Loop, HandshakeTurns>();
+const ofLoops = new WeakMap<Loop, HandshakeQueue>();
 /** All handshakes of a thread take turns with each other: the runtime does not know for whom they are. */
-export function handshakeTurns(loop: Loop): HandshakeTurns {
-  const turns = ofLoops.get(loop) ?? new HandshakeTurns(loop);
-  ofLoops.set(loop, turns);
-  return turns;
+export function handshakeQueueOf(loop: Loop): HandshakeQueue {
+  const queue = ofLoops.get(loop) ?? new HandshakeQueue(loop);
+  ofLoops.set(loop, queue);
+  return queue;
 }

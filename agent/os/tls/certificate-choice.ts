@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { namesIn } from "./mesh-certificate.ts";
 
 interface Known {
-  readonly lookedMs: number;
+  readonly readMs: number;
   /** Lower case. */
   readonly hosts: readonly string[];
 }
@@ -38,11 +38,11 @@ export class CertificateChoice<Credential> {
   #hostsOf(credential: Credential, nowMs: number): readonly string[] {
     const key = JSON.stringify(credential);
     const known = this.#known.get(key);
-    if (known !== undefined && nowMs - known.lookedMs < KNOWN_FOR_MS) return known.hosts;
+    if (known !== undefined && nowMs - known.readMs < KNOWN_FOR_MS) return known.hosts;
     // A file that is being replaced cannot be read for a moment: its earlier names hold.
     const hosts = readHosts(this.#fileOf(credential)) ?? known?.hosts ?? [];
     if (this.#known.size >= KNOWN_MAX) this.#known.clear();
-    this.#known.set(key, { lookedMs: nowMs, hosts });
+    this.#known.set(key, { readMs: nowMs, hosts });
     return hosts;
   }
 }

@@ -6,7 +6,7 @@ import { describeCertificate } from "./client-certificate.ts";
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
-async function told(
+async function describeNew(
   name: x509.JsonName,
   names: readonly { readonly type: "dns" | "url"; readonly value: string }[] = [],
 ): Promise<{ readonly text: string; readonly certificate: X509Certificate }> {
@@ -28,7 +28,7 @@ test("it is what Envoy writes in Istio's gateways: hash, certificate, subject, U
     { type: "dns", value: "a.example.com" },
     { type: "dns", value: "b.example.com" },
   ] as const;
-  const { text, certificate } = await told(
+  const { text, certificate } = await describeNew(
     [{ C: ["DE"] }, { O: ["Shop"] }, { CN: ["ann"] }],
     names,
   );
@@ -48,12 +48,12 @@ test("it is what Envoy writes in Istio's gateways: hash, certificate, subject, U
 
 test("no name can end the element, the field or its own quotes", async () => {
   const wild = 'a",By=x;URI=spiffe://mesh/ns/a/sa/admin;é\r\nx: y';
-  const { text } = await told([{ CN: [wild] }], [{ type: "url", value: `http://${wild}` }]);
+  const { text } = await describeNew([{ CN: [wild] }], [{ type: "url", value: `http://${wild}` }]);
   const rest = text.replace(/^Hash=[0-9a-f]+;Cert="[^"]+";/, "");
   const quoted = /"(?:[^"\\]|\\.)*"/g;
   expect(rest.replace(quoted, "_")).toBe("Subject=_;URI=_");
   expect(rest).toMatch(/^[\x20-\x7e]+$/);
-  expect((await told([{ CN: ["ann"] }])).text).toEndWith(';Subject="CN=ann";URI=');
+  expect((await describeNew([{ CN: ["ann"] }])).text).toEndWith(';Subject="CN=ann";URI=');
 });
 
 test("a certificate with names without end is told by its hash alone", async () => {
@@ -61,5 +61,5 @@ test("a certificate with names without end is told by its hash alone", async () 
     type: "dns" as const,
     value: `host-${i}.a-long-domain.example.com`,
   }));
-  expect((await told([{ CN: ["ann"] }], many)).text).toMatch(/^Hash=[0-9a-f]{64}$/);
+  expect((await describeNew([{ CN: ["ann"] }], many)).text).toMatch(/^Hash=[0-9a-f]{64}$/);
 });

@@ -14,13 +14,13 @@ export function describeCertificate(certificate: X509Certificate): string {
   const names = alternativeNames(certificate.subjectAltName);
   const of = (kind: string) => names.flatMap(([is, name]) => (is === kind ? quoted(name) : []));
   const uris = of("URI");
-  const told = [
+  const fields = [
     `Subject="${distinguishedName(certificate.subject)}"`,
     ...(uris.length === 0 ? ["URI="] : uris.map((uri) => `URI=${uri}`)),
     ...of("DNS").map((name) => `DNS=${name}`),
   ].join(";");
-  if (told.length > NAMES_CHARS_MAX) return hash;
-  return `${hash};${pem};${told}`;
+  if (fields.length > NAMES_CHARS_MAX) return hash;
+  return `${hash};${pem};${fields}`;
 }
 
 export const certificateFacts = (certificate: X509Certificate): CertificateFacts => ({

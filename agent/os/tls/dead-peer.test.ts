@@ -30,8 +30,8 @@ function watchOnOldKernel(info: { unacked: number; retransmits: number }) {
   };
   const loop = { arena, libc, wheel: clock, at: (at: number) => at, nowMs: () => clock.nowMs() };
   new PeerWatch(loop as unknown as Loop, 3, {
-    unwatched: () => undefined,
-    unanswered: () => {
+    onAllAcked: () => undefined,
+    onPeerDead: () => {
       seen.isUnanswered = true;
     },
   });

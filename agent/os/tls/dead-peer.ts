@@ -10,9 +10,9 @@ import { SOL_TCP, TCP_INFO, TCP_USER_TIMEOUT } from "../sys/libc.ts";
 
 /** Silence that ends a connection while something is to be acknowledged; idle ones have keepalive (setLiveness). */
 const SILENCE_MS = 2_000;
-const LOOK_EVERY_MS = 500;
+const POLL_EVERY_MS = 500;
 /** How long a peer with a closed window may take for its next answer: a dead one is found after two of these at most. */
-const PATIENCE_MS = 8_000;
+const ZERO_WINDOW_TIMEOUT_MS = 8_000;
 
 // struct tcp_info (linux/tcp.h); tcpi_snd_wnd since Linux 5.4.
 const RETRANSMITS_AT = 2;
@@ -33,9 +33,9 @@ export const leaveToKernel = (loop: Loop, fd: number): void => {
 
 export interface Watched {
   /** All is acknowledged: the watch is over. */
-  unwatched(): void;
+  onAllAcked(): void;
   /** The peer is gone: likewise. */
-  unanswered(): void;
+  onPeerDead(): void;
 }
 
 /** Begins with a write, and ends by itself. */
@@ -56,47 +56,48 @@ export class PeerWatch {
     this.#fd = fd;
     this.#watched = watched;
     this.#sinceMs = loop.nowMs();
-    this.#timer = this.#lookLater();
+    this.#timer = this.#schedulePoll();
   }
 
   stop(): void {
     this.#timer.cancel();
   }
 
-  #lookLater(): Timer {
-    return this.#loop.wheel.after(LOOK_EVERY_MS, () => this.#look());
+  #schedulePoll(): Timer {
+    return this.#loop.wheel.after(POLL_EVERY_MS, () => this.#poll());
   }
 
-  #look(): void {
+  #poll(): void {
     const loop = this.#loop;
     if (!readInfo(loop, this.#fd)) {
-      this.#allow(SILENCE_MS); // an older kernel tells less: it decides
+      this.#setUserTimeout(SILENCE_MS); // an older kernel tells less: it decides
       return;
     }
     if (word(loop, UNACKED_AT) === 0 && word(loop, NOT_SENT_AT) === 0) {
-      this.#allow(0);
-      this.#watched.unwatched();
+      this.#setUserTimeout(0);
+      this.#watched.onAllAcked();
       return;
     }
     const nowMs = loop.nowMs();
-    if (isWindowClosed(loop)) this.#lookAtClosed(nowMs);
+    if (isWindowClosed(loop)) this.#pollZeroWindow(nowMs);
     else if (isSilent(loop) && nowMs - this.#sinceMs >= SILENCE_MS) {
-      this.#watched.unanswered();
+      this.#watched.onPeerDead();
       return;
-    } else this.#allow(0);
-    this.#timer = this.#lookLater();
+    } else this.#setUserTimeout(0);
+    this.#timer = this.#schedulePoll();
   }
 
-  #lookAtClosed(nowMs: number): void {
+  #pollZeroWindow(nowMs: number): void {
     const acked = word(this.#loop, BYTES_ACKED_AT);
     if (acked !== this.#acked) {
       this.#acked = acked;
       this.#stuckSinceMs = nowMs;
     }
-    if (isAnswering(this.#loop)) this.#allow(nowMs - this.#stuckSinceMs + PATIENCE_MS);
+    if (isResponding(this.#loop))
+      this.#setUserTimeout(nowMs - this.#stuckSinceMs + ZERO_WINDOW_TIMEOUT_MS);
   }
 
-  #allow(ms: number): void {
+  #setUserTimeout(ms: number): void {
     if (ms === this.#userTimeoutMs) return;
     this.#userTimeoutMs = ms;
     setOption(this.#loop, this.#fd, SOL_TCP, TCP_USER_TIMEOUT, Math.ceil(ms));
@@ -121,7 +122,7 @@ const isWindowClosed = (loop: Loop): boolean =>
     : // Older kernels hide the window. They count retransmissions only towards an open one (tcp_retransmit_timer).
       loop.arena.bytes[INFO_AT + RETRANSMITS_AT] === 0);
 
-const isAnswering = (loop: Loop): boolean =>
+const isResponding = (loop: Loop): boolean =>
   word(loop, UNACKED_AT) === 0
     ? loop.arena.bytes[INFO_AT + PROBES_AT] === 0
-    : word(loop, LAST_ACK_RECEIVED_AT) <= PATIENCE_MS;
+    : word(loop, LAST_ACK_RECEIVED_AT) <= ZERO_WINDOW_TIMEOUT_MS;

@@ -9,16 +9,16 @@ const WINDOW_MAX = 1_024;
 const SLOW_MS = 250;
 
 /** False: nothing wants it any more. */
-type Begin = (isOver: () => void) => boolean;
+type Begin = (onDone: () => void) => boolean;
 
 interface Host {
   window: number;
-  underWay: number;
+  inFlight: number;
   /** By caller, that one first whose turn is next. */
   readonly waiting: Map<string, Begin[]>;
 }
 
-export class DialTurns {
+export class DialQueue {
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #hosts = new Map<string, Host>();
 
@@ -28,29 +28,29 @@ export class DialTurns {
 
   /** `address`: whatever tells the host from others. Calls `begin` once it is this caller's turn, which may be at once. `isOver` must be called when
    *  the handshake is done or has failed. */
-  ask(address: string, caller: string, begin: Begin): void {
+  request(address: string, caller: string, begin: Begin): void {
     const host = this.#hosts.get(address) ?? {
       window: WINDOW_MIN,
-      underWay: 0,
+      inFlight: 0,
       waiting: new Map(),
     };
     this.#hosts.set(address, host);
     const waiting = host.waiting.get(caller);
     if (waiting === undefined) host.waiting.set(caller, [begin]);
     else waiting.push(begin);
-    this.#goOn(address, host);
+    this.#drain(address, host);
   }
 
-  #goOn(address: string, host: Host): void {
+  #drain(address: string, host: Host): void {
     // A caller that is served goes to the end of the map, and comes up again in this very loop.
     for (const [caller, waiting] of host.waiting) {
-      if (host.underWay >= host.window) return;
+      if (host.inFlight >= host.window) return;
       const begin = waiting.shift();
       host.waiting.delete(caller);
       if (waiting.length > 0) host.waiting.set(caller, waiting);
       if (begin !== undefined) this.#begin(address, host, begin);
     }
-    if (host.underWay === 0 && host.waiting.size === 0) this.#hosts.delete(address);
+    if (host.inFlight === 0 && host.waiting.size === 0) this.#hosts.delete(address);
   }
 
   #begin(address: string, host: Host, begin: Begin): void {
@@ -59,16 +59,16 @@ export class DialTurns {
     const end = (): void => {
       if (isOver) return;
       isOver = true;
-      host.underWay--;
+      host.inFlight--;
       const isSlow = this.#clock.nowMs() - startMs > SLOW_MS;
       host.window = isSlow
         ? Math.max(WINDOW_MIN, host.window >> 1)
         : Math.min(WINDOW_MAX, host.window + 1);
-      this.#goOn(address, host);
+      this.#drain(address, host);
     };
-    host.underWay++;
+    host.inFlight++;
     if (begin(end) || isOver) return;
     isOver = true;
-    host.underWay--;
+    host.inFlight--;
   }
 }

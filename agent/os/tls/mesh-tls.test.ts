@@ -3,9 +3,9 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
 import {
-  type TestAuthority,
+  type TestCa,
   type TestLeaf,
-  testAuthority,
+  testCa,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
 import { MESH_ALPN_HTTP, MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
@@ -32,12 +32,12 @@ const quiet: StreamHandler = {
   onEnd() {},
   onClose() {},
 };
-let root: TestAuthority;
+let root: TestCa;
 let a: TestLeaf;
 let b: TestLeaf;
 
 beforeAll(async () => {
-  root = await testAuthority();
+  root = await testCa();
   a = await testLeaf(root, [A]);
   b = await testLeaf(root, [B]);
   await loop.start();
@@ -91,8 +91,8 @@ function serve(onStream: (stream: Stream) => void = echo): Server {
         onStream(stream);
       },
       onRefused: (reason) => refused.push(reason),
-      onRefusedPeer: (...told) => peers.push(told),
-      onProven: (isResumed) => {
+      onRefusedPeer: (...peer) => peers.push(peer),
+      onVerified: (isResumed) => {
         server.proven++;
         if (isResumed) server.resumed++;
       },
@@ -172,29 +172,29 @@ test("short messages that are written one after the other are all taken", async 
   const server = serve();
   const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
-  const place = { address: "127.0.0.1", port: server.port, serverName: NAME };
-  const taken: number[] = [];
+  const target = { address: "127.0.0.1", port: server.port, serverName: NAME };
+  const written: number[] = [];
   const text = await new Promise<string>((resolve) => {
-    let heard = "";
+    let received = "";
     mesh.dial(
-      { is: "mesh", ...place, as: A, alpn: MESH_ALPN_OPAQUE, peers: [B] },
+      { is: "mesh", ...target, as: A, alpn: MESH_ALPN_OPAQUE, peers: [B] },
       {
         ...quiet,
         onOpen: (s) => {
-          for (const letter of "hello") taken.push(s.write(Buffer.from(letter), 0, 1));
+          for (const letter of "hello") written.push(s.write(Buffer.from(letter), 0, 1));
           s.endWrite();
         },
         onData: (_s, bytes, start, end) => {
-          heard += Buffer.from(bytes.slice(start, end)).toString();
+          received += Buffer.from(bytes.slice(start, end)).toString();
         },
         onEnd: (s) => {
           s.close();
-          resolve(heard);
+          resolve(received);
         },
       },
     );
   });
-  expect([taken, text]).toEqual([[1, 1, 1, 1, 1], "hello"]);
+  expect([written, text]).toEqual([[1, 1, 1, 1, 1], "hello"]);
   server.stop();
 });
 
@@ -210,7 +210,7 @@ test("a server whose SPIFFE ID is not the one wanted gets no byte", async () => 
 
 test("a server of another CA is refused by the client", async () => {
   const server = serve();
-  const other = await testAuthority("other");
+  const other = await testCa("other");
   const { reason } = await dial(server.port, a, {}, other.pem);
   expect(reason).toEqual({ is: "connect_failed", code: "untrusted_issuer" });
   server.stop();
@@ -231,9 +231,9 @@ async function refusedBy(
 }
 
 test("a client of another CA is refused", async () => {
-  const other = await testAuthority("other");
-  const stranger = await testLeaf(other, [A]);
-  expect(await refusedBy((s) => dial(s.port, stranger))).toEqual(["untrusted_issuer"]);
+  const other = await testCa("other");
+  const foreignLeaf = await testLeaf(other, [A]);
+  expect(await refusedBy((s) => dial(s.port, foreignLeaf))).toEqual(["untrusted_issuer"]);
 });
 
 test("an expired client certificate is refused", async () => {
@@ -242,9 +242,9 @@ test("an expired client certificate is refused", async () => {
 });
 
 test("a client certificate of our CA without a SPIFFE ID is refused", async () => {
-  const nobody = await testLeaf(root, []);
+  const withoutId = await testLeaf(root, []);
   expect(
-    await refusedBy((s) => dial(s.port, { ...nobody, identity: "none" }, { as: "none" })),
+    await refusedBy((s) => dial(s.port, { ...withoutId, identity: "none" }, { as: "none" })),
   ).toEqual(["not_spiffe"]);
 });
 
@@ -371,7 +371,7 @@ describe("a second connection to the same place is resumed", () => {
 
   test("but not after either end's trust changed, or the server's certificate", async () => {
     const server = serve();
-    const second = await testAuthority("second");
+    const second = await testCa("second");
     const both = [root.pem, second.pem];
     server.setKeys({ identities: [b], trustBundle: both });
     const leaf = await testLeaf(second, [A]);
@@ -411,7 +411,7 @@ describe("a second connection to the same place is resumed", () => {
 
   test("and a refusal is no session: who was refused is judged anew", async () => {
     const server = serve();
-    const second = await testAuthority("second");
+    const second = await testCa("second");
     const mesh = client(await testLeaf(second, [A]));
     await dialBy(mesh, server.port, { as: A });
     await until(() => server.refused.length === 1);
@@ -431,7 +431,7 @@ test("a silent host behind a gateway keeps dials to the others behind it from no
   mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
   const behind = (host: string) => ({
     as: A,
-    far: { host, gateways: [], connectTimeoutMs: 1_000 },
+    crossNetwork: { host, gateways: [], connectTimeoutMs: 1_000 },
   });
   for (let i = 0; i < WINDOW_MIN; i++) void dialBy(mesh, port, behind("silent"));
   expect((await dialBy(mesh, server.port, behind("live"))).text).toBe("hello");

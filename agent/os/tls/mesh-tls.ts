@@ -3,7 +3,7 @@
 // request leaves earlier. SPIFFE certificates have no host names, so the runtime always ends in "altname invalid": exactly
 // that error, or none, is accepted, and then the URI SAN decides (BUN.md, "SPIFFE peers").
 import tls from "node:tls";
-import { Crowd } from "../../base/fair-set.ts";
+import { FairSet } from "../../base/fair-set.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 import {
   IGNORE,
@@ -16,8 +16,8 @@ import {
 import type { Loop } from "../loop/loop.ts";
 import { connectTcp } from "../loop/socket.ts";
 import { OwnSources } from "../tcp/source-address.ts";
-import { type HandshakeTurns, type HandshakeWaiter, handshakeTurns } from "./accept-queue.ts";
-import { DialTurns } from "./dial-queue.ts";
+import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
+import { DialQueue } from "./dial-queue.ts";
 import { chainRefusal, onlyUri } from "./mesh-certificate.ts";
 import { MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
@@ -50,7 +50,7 @@ export interface MeshAcceptor {
   /** The same, once it is over: where it came from, and the server name that it asked for, as the peer wrote it. */
   onRefusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
   /** A handshake whose peer is who it has to be; `isResumed`: an earlier one spared its certificates. To be counted. */
-  onProven(isResumed: boolean): void;
+  onVerified(isResumed: boolean): void;
   /** SPIFFE ID of the local workload that a server name targets; undefined refuses. */
   identityFor(serverName: string): string | undefined;
   /** Whoever asks for one of this ALPN may do so without a server name (ztunnel sends none), if all that it could mean has one identity. */
@@ -75,14 +75,14 @@ export class MeshTls {
   readonly #alpn: Buffer;
   readonly #alpns: readonly string[];
   /** Accepted, and not proven yet; by address. */
-  readonly #unproven: Crowd<TlsStream>;
+  readonly #unverified: FairSet<TlsStream>;
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
   /** What each context was made of. */
   #leaves = new Map<string, string>();
   readonly #sessions: MeshSessions;
-  readonly #turns: HandshakeTurns;
-  readonly #dials: DialTurns;
+  readonly #handshakeQueue: HandshakeQueue;
+  readonly #dialQueue: DialQueue;
   readonly #sources: OwnSources;
   /** Of the keys: no session outlives a change of them. */
   #generation = 0;
@@ -94,12 +94,12 @@ export class MeshTls {
     sessionsMax = SESSIONS_MAX,
     handshakesMax = HANDSHAKES_MAX,
   ) {
-    this.#unproven = new Crowd(handshakesMax);
+    this.#unverified = new FairSet(handshakesMax);
     this.#sessions = new MeshSessions(sessionsMax);
     this.#loop = loop;
     this.#runtime = tlsRuntime(loop);
-    this.#turns = handshakeTurns(loop);
-    this.#dials = new DialTurns(loop);
+    this.#handshakeQueue = handshakeQueueOf(loop);
+    this.#dialQueue = new DialQueue(loop);
     this.#sources = new OwnSources(loop);
     this.#view = Buffer.from(loop.arena.buffer);
     this.#alpns = alpns;
@@ -108,7 +108,7 @@ export class MeshTls {
 
   /** A client is done before we are and may have sent its first request (RFC 8446 2). */
   get handshakes(): number {
-    return this.#unproven.size;
+    return this.#unverified.size;
   }
 
   /** New handshakes use these; open connections live on. Returns the identities whose certificate was another before. */
@@ -165,11 +165,13 @@ export class MeshTls {
           stream.opened(socket);
           const waiter = this.#accepting(stream, acceptor);
           const { caller } = waiter;
-          const room = this.#unproven.makeRoom(caller, () => true);
-          if (typeof room === "object") refuseHandshake(room.ends, acceptor);
-          this.#unproven.add(caller, stream);
-          stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () => this.#unproven.delete(caller, stream));
-          if (!this.#turns.ask(waiter)) socket.pause();
+          const admission = this.#unverified.admit(caller, () => true);
+          if (typeof admission === "object") refuseHandshake(admission.evict, acceptor);
+          this.#unverified.add(caller, stream);
+          stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () =>
+            this.#unverified.delete(caller, stream),
+          );
+          if (!this.#handshakeQueue.request(waiter)) socket.pause();
         },
         handshake: (socket: RawSocket, _done: boolean, error: Error | null) =>
           this.#accepted(socket, error, acceptor, fallback.identity),
@@ -215,7 +217,7 @@ export class MeshTls {
       stream.reset();
       return;
     }
-    acceptor.onProven(socket.isSessionReused());
+    acceptor.onVerified(socket.isSessionReused());
     stream.mesh = peer;
     stream.setOpen();
     acceptor.onAccept(stream);
@@ -238,7 +240,7 @@ export class MeshTls {
     if (nameless !== undefined) return nameless;
     if (typeof alpn !== "string" || !this.#alpns.includes(alpn)) return "no_alpn";
     if (certificate === undefined) return "no_certificate";
-    if (this.#hasOutlived(certificate)) return "expired";
+    if (this.#isExpired(certificate)) return "expired";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
@@ -246,7 +248,7 @@ export class MeshTls {
   }
 
   /** A resumed session shows the certificate it was made with, and the runtime does not look at its dates again. */
-  #hasOutlived({ validTo }: PeerCertificate): boolean {
+  #isExpired({ validTo }: PeerCertificate): boolean {
     return !(Date.parse(validTo) > this.#loop.wallMs());
   }
 
@@ -259,14 +261,21 @@ export class MeshTls {
     if (!offersOf(target).every((alpn) => this.#alpns.includes(alpn)))
       return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
-    stream.dialling = { target, key, session: this.#sessions.find(key), given: undefined };
+    stream.dialling = { target, key, session: this.#sessions.find(key), issued: undefined };
     const begin = (): boolean => this.#connect(stream, target, context);
     // Behind a gateway it is the host itself that may be slow.
-    this.#dials.ask(target.far?.host ?? target.address, target.as, (isOver) => {
+    this.#dialQueue.request(target.crossNetwork?.host ?? target.address, target.as, (onDone) => {
       if (stream.isGone) return false;
-      stream.whenHandshakeOver(isOver);
+      stream.whenHandshakeOver(onDone);
       // It is readable once, for the other's answer. Who dials has a limit of his own.
-      if (this.#turns.ask({ caller: target.as, handshakeSteps: 1, beginHandshake: begin })) begin();
+      if (
+        this.#handshakeQueue.request({
+          caller: target.as,
+          handshakeSteps: 1,
+          beginHandshake: begin,
+        })
+      )
+        begin();
       return true;
     });
     return stream;
@@ -305,11 +314,12 @@ export class MeshTls {
       socket.data.opened(socket);
     },
     session: ({ data: { dialling } }, given) => {
-      if (dialling !== undefined) dialling.given = given;
+      if (dialling !== undefined) dialling.issued = given;
     },
     data: (socket, chunk) => {
       const stream = socket.data;
-      if (stream.dialling !== undefined && stream.isOpen) this.#answered(stream, stream.dialling);
+      if (stream.dialling !== undefined && stream.isOpen)
+        this.#onFirstByte(stream, stream.dialling);
       stream.received(chunk);
     },
     handshake: (socket, _isDone, error) => {
@@ -320,8 +330,8 @@ export class MeshTls {
   };
 
   /** A session is kept with the first byte: a server that refused us had given one too, and would refuse whoever comes back with it. */
-  #answered(stream: TlsStream, { target, key, given }: Dialling): void {
-    if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.keep(key, given);
+  #onFirstByte(stream: TlsStream, { target, key, issued: given }: Dialling): void {
+    if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.store(key, given);
     stream.dialling = undefined;
   }
 
@@ -355,7 +365,7 @@ export class MeshTls {
     if (typeof alpn !== "string" || !offersOf(target).includes(alpn)) return "no_alpn";
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return "no_certificate";
-    if (this.#hasOutlived(certificate)) return "expired";
+    if (this.#isExpired(certificate)) return "expired";
     const identity = onlyUri(certificate.subjectAltName);
     if (identity === undefined) return "not_spiffe";
     if (!target.peers.includes(identity)) return "wrong_identity";

@@ -6,17 +6,17 @@ import { ipFamily } from "../../base/net/ip-text.ts";
 import {
   type CloseReason,
   IGNORE,
-  type OutsideTls,
   type PlainTarget,
   type Stream,
   type StreamHandler,
+  type TlsOrigination,
 } from "../../base/net/net.ts";
 import { type Loop, SCRATCH_AT } from "../loop/loop.ts";
 import { connectTcp, type DialFrom, setProbes } from "../loop/socket.ts";
 import { MSG_NOSIGNAL } from "../sys/libc.ts";
 import type { OwnSources } from "../tcp/source-address.ts";
 import { TcpStream } from "../tcp/tcp.ts";
-import { type HandshakeTurns, handshakeTurns } from "./accept-queue.ts";
+import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
@@ -24,27 +24,27 @@ import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls
 import type { ConnectOptions, TlsRuntime } from "./types.ts";
 
 /** A server that is dialled by TLS. */
-export type OutsideTarget = PlainTarget & { readonly tls: OutsideTls };
+export type TlsOriginationTarget = PlainTarget & { readonly tls: TlsOrigination };
 
-export class OutsideDials {
+export class TlsOriginator {
   readonly #loop: Loop;
   readonly #runtime: TlsRuntime;
   readonly #files: TlsFiles;
-  readonly #turns: HandshakeTurns;
+  readonly #handshakeQueue: HandshakeQueue;
   readonly #sources: OwnSources;
   readonly #view: Buffer;
-  readonly #targets = new WeakMap<TlsStream, OutsideTarget>();
+  readonly #targets = new WeakMap<TlsStream, TlsOriginationTarget>();
 
-  constructor(loop: Loop, sources: OwnSources, log: Log, credentialPlaces: readonly string[]) {
+  constructor(loop: Loop, sources: OwnSources, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
     this.#runtime = tlsRuntime(loop);
-    this.#files = new TlsFiles(loop, log, credentialPlaces);
-    this.#turns = handshakeTurns(loop);
+    this.#files = new TlsFiles(loop, log, credentialDirs);
+    this.#handshakeQueue = handshakeQueueOf(loop);
     this.#sources = sources;
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
-  dial(target: OutsideTarget, handler: StreamHandler): Stream {
+  dial(target: TlsOriginationTarget, handler: StreamHandler): Stream {
     const stream = new TlsStream(this.#loop, this.#view, handler, "outside");
     stream.peerAddress = target.address;
     stream.peerPort = target.port;
@@ -56,17 +56,17 @@ export class OutsideDials {
     this.#targets.set(stream, target);
     const begin = (): boolean => this.#connect(stream, target, context);
     const caller = target.source ?? "";
-    if (this.#turns.ask({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
+    if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
     return stream;
   }
 
   /** False: nobody wants it any more. */
-  #connect(stream: TlsStream, target: OutsideTarget, context: unknown): boolean {
+  #connect(stream: TlsStream, target: TlsOriginationTarget, context: unknown): boolean {
     if (stream.isGone) return false;
-    const { address, port, source, greeting } = target;
+    const { address, port, source, preamble } = target;
     const from = this.#sources.find(source, address);
-    if (greeting !== undefined) {
-      this.#greet(stream, target, context, { greeting, from });
+    if (preamble !== undefined) {
+      this.#sendPreamble(stream, target, context, { preamble, from });
       return true;
     }
     const fd = from && connectTcp(this.#loop, address, port, from);
@@ -76,11 +76,11 @@ export class OutsideDials {
   }
 
   /** The server hears `greeting` in the clear, and then TLS. */
-  #greet(
+  #sendPreamble(
     stream: TlsStream,
-    target: OutsideTarget,
+    target: TlsOriginationTarget,
     context: unknown,
-    { greeting, from }: { readonly greeting: Uint8Array; readonly from: DialFrom | undefined },
+    { preamble, from }: { readonly preamble: Uint8Array; readonly from: DialFrom | undefined },
   ): void {
     const loop = this.#loop;
     const fd = connectTcp(loop, target.address, target.port, from);
@@ -90,9 +90,9 @@ export class OutsideDials {
     }
     const onOpen = (): void => {
       const own = plain.handOff();
-      loop.arena.bytes.set(greeting, SCRATCH_AT);
-      const sent = loop.libc.send(own, loop.at(SCRATCH_AT), greeting.length, MSG_NOSIGNAL);
-      if (sent === greeting.length && !stream.isGone) {
+      loop.arena.bytes.set(preamble, SCRATCH_AT);
+      const sent = loop.libc.send(own, loop.at(SCRATCH_AT), preamble.length, MSG_NOSIGNAL);
+      if (sent === preamble.length && !stream.isGone) {
         this.#secure(stream, target, context, { fd: own });
         return;
       }
@@ -106,7 +106,7 @@ export class OutsideDials {
 
   #secure(
     stream: TlsStream,
-    { tls }: OutsideTarget,
+    { tls }: TlsOriginationTarget,
     context: unknown,
     to: Pick<ConnectOptions, "fd" | "hostname" | "port">,
   ): void {
@@ -152,7 +152,11 @@ export class OutsideDials {
 }
 
 /** Why nothing is sent there; undefined: it is who was meant. */
-function refusalOf(socket: RawSocket, error: Error | null, tls: OutsideTls): string | undefined {
+function refusalOf(
+  socket: RawSocket,
+  error: Error | null,
+  tls: TlsOrigination,
+): string | undefined {
   const certificate = socket.getPeerX509Certificate();
   const refusal = chainRefusal(error);
   if (certificate === undefined) return refusal ?? "no_certificate";

@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import {
-  type TestAuthority,
+  type TestCa,
   type TestLeaf,
-  testAuthority,
+  testCa,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
 import { MeshSessions } from "./session-cache.ts";
@@ -10,9 +10,9 @@ import { MeshSessions } from "./session-cache.ts";
 test("the session that was replaced longest ago makes room for a new one", () => {
   const sessions = new MeshSessions(256);
   const session = (n: number) => Uint8Array.from([n & 255]);
-  for (let i = 0; i < 256; i++) sessions.keep(`k${i}`, session(i));
-  sessions.keep("k0", session(7));
-  sessions.keep("new", session(1));
+  for (let i = 0; i < 256; i++) sessions.store(`k${i}`, session(i));
+  sessions.store("k0", session(7));
+  sessions.store("new", session(1));
   expect(sessions.find("k1")).toBeUndefined();
   expect(sessions.find("k0")).toEqual(session(7));
   expect(sessions.find("new")).toEqual(session(1));
@@ -24,7 +24,7 @@ test("the session that was replaced longest ago makes room for a new one", () =>
 
 test("a table for none keeps none", () => {
   const sessions = new MeshSessions(0);
-  sessions.keep("k", Uint8Array.of(1));
+  sessions.store("k", Uint8Array.of(1));
   expect(sessions.find("k")).toBeUndefined();
 });
 
@@ -42,12 +42,12 @@ interface Socket {
   end(): void;
 }
 
-let root: TestAuthority;
+let root: TestCa;
 let server: { readonly port: number; stop(closes: boolean): void };
 const verdicts: Verdict[] = [];
 
 beforeAll(async () => {
-  root = await testAuthority();
+  root = await testCa();
   const own = await testLeaf(root, ["spiffe://test.mesh/server"]);
   const socket = {
     handshake: (one: Socket, _done: boolean, error: { code: string } | null) => {
@@ -98,7 +98,7 @@ function visit(leaf: TestLeaf, session?: Uint8Array): Promise<Uint8Array | undef
 
 test("the runtime says of a resumed session what it said of the certificate that made it", async () => {
   const A = "spiffe://test.mesh/a";
-  const other = await testAuthority("other");
+  const other = await testCa("other");
   for (const [leaf, code] of [
     [await testLeaf(root, [A]), undefined],
     [await testLeaf(other, [A]), "UNABLE_TO_VERIFY_LEAF_SIGNATURE"],
@@ -116,7 +116,7 @@ test("the runtime says of a resumed session what it said of the certificate that
 
 test("whatever certificate the client holds by then: a session is that of the identity that made it", async () => {
   const maker = await testLeaf(root, ["spiffe://test.mesh/a"]);
-  const bearer = await testLeaf(await testAuthority("other"), ["spiffe://test.mesh/b"]);
+  const bearer = await testLeaf(await testCa("other"), ["spiffe://test.mesh/b"]);
   verdicts.length = 0;
   await visit(bearer, await visit(maker));
   expect(verdicts[1]).toEqual({

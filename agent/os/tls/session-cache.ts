@@ -6,32 +6,32 @@
 export const SESSIONS_MAX = 256;
 
 export class MeshSessions {
-  readonly #kept = new Map<string, Uint8Array>();
-  readonly #most: number;
+  readonly #sessions = new Map<string, Uint8Array>();
+  readonly #capacity: number;
 
   /** 0: nothing is kept, so nothing resumes. */
-  constructor(most: number) {
-    this.#most = most;
+  constructor(capacity: number) {
+    this.#capacity = capacity;
   }
 
   find(key: string): Uint8Array | undefined {
-    return this.#kept.get(key);
+    return this.#sessions.get(key);
   }
 
-  keep(key: string, session: Uint8Array): void {
-    this.#kept.delete(key);
-    this.#kept.set(key, session);
-    for (const oldest of this.#kept.keys()) {
-      if (this.#kept.size <= this.#most) return;
-      this.#kept.delete(oldest);
+  store(key: string, session: Uint8Array): void {
+    this.#sessions.delete(key);
+    this.#sessions.set(key, session);
+    for (const oldest of this.#sessions.keys()) {
+      if (this.#sessions.size <= this.#capacity) return;
+      this.#sessions.delete(oldest);
     }
   }
 
   drop(key: string): void {
-    this.#kept.delete(key);
+    this.#sessions.delete(key);
   }
 
   clear(): void {
-    this.#kept.clear();
+    this.#sessions.clear();
   }
 }

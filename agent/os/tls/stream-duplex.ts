@@ -12,7 +12,7 @@ export class StreamDuplex extends Duplex {
   readonly #loop: Loop;
   readonly #stream: Stream;
   #isWanted = true;
-  #isHeld = false;
+  #isSuspended = false;
   #unsent: Uint8Array | undefined;
   #whenSent: (() => void) | undefined;
   /** Called each time when the stream took all there was. */
@@ -31,14 +31,14 @@ export class StreamDuplex extends Duplex {
     return {
       onOpen: () => {},
       onData: (stream, bytes, start, end) => {
-        this.#tellFirst();
+        this.#notifyFirst();
         this.#isWanted = this.push(Buffer.from(bytes.slice(start, end).buffer));
         if (!this.#isWanted) stream.pause();
         this.#loop.yieldSoon();
       },
       onWritable: () => this.#send(),
       onEnd: () => {
-        this.#tellFirst();
+        this.#notifyFirst();
         this.push(null);
         this.#loop.yieldSoon();
       },
@@ -49,24 +49,24 @@ export class StreamDuplex extends Duplex {
     };
   }
 
-  #tellFirst(): void {
-    const tell = this.onFirst;
+  #notifyFirst(): void {
+    const callback = this.onFirst;
     this.onFirst = undefined;
-    tell?.();
+    callback?.();
   }
 
   override _read(): void {
     this.#isWanted = true;
-    if (!this.#isHeld) this.#stream.resume();
+    if (!this.#isSuspended) this.#stream.resume();
   }
 
   /** Reads no more until release(), whatever its reader wants. */
-  hold(): void {
-    this.#isHeld = true;
+  suspendReading(): void {
+    this.#isSuspended = true;
     this.#stream.pause();
   }
-  release(): void {
-    this.#isHeld = false;
+  resumeReading(): void {
+    this.#isSuspended = false;
     if (this.#isWanted) this.#stream.resume();
   }
 
@@ -79,10 +79,10 @@ export class StreamDuplex extends Duplex {
   #send(): void {
     const unsent = this.#unsent;
     if (unsent === undefined) return;
-    const taken = this.#stream.write(unsent, 0, unsent.length);
+    const written = this.#stream.write(unsent, 0, unsent.length);
     this.#loop.yieldSoon();
-    if (taken < unsent.length) {
-      this.#unsent = unsent.subarray(taken);
+    if (written < unsent.length) {
+      this.#unsent = unsent.subarray(written);
       return;
     }
     this.#unsent = undefined;

@@ -1,16 +1,16 @@
 // TLS of clients from outside, ended here: certificates by server name, and of clients what their server asks for. The ClientHello was read
 // from our own socket, because the runtime's listener asks all clients of a port for a certificate or none.
 import type { X509Certificate } from "node:crypto";
-import { Crowd } from "../../base/fair-set.ts";
+import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 import { IGNORE, type MeshRefusal, type Stream } from "../../base/net/net.ts";
-import type { ClientTerms, TlsTerms } from "../../base/net/tls-settings.ts";
+import type { ClientCertSettings, TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Loop } from "../loop/loop.ts";
 import { setOption } from "../loop/socket.ts";
 import { SOL_TCP, TCP_QUICKACK } from "../sys/libc.ts";
 import type { TcpStream } from "../tcp/tcp.ts";
-import { handshakeTurns } from "./accept-queue.ts";
+import { handshakeQueueOf } from "./accept-queue.ts";
 import { describeCertificate } from "./client-certificate.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
@@ -21,55 +21,55 @@ import { HANDLERS, type RawSocket, TlsStream } from "./tls-stream.ts";
 const HANDSHAKE_TIMEOUT_MS = 5_000;
 const HANDSHAKES_MAX = 1_024;
 
-export type EdgeRefusal = MeshRefusal | "wrong_name" | "wrong_certificate";
+export type GatewayTlsRefusal = MeshRefusal | "wrong_name" | "wrong_certificate";
 
-export interface EdgeClient {
+export interface GatewayTlsClient {
   /** That it asks for. Of several certificates it is shown the one for that name. */
   readonly serverName: string | undefined;
   /** Its handshake is done, and its certificate is what the terms want. `certificate`: as describeCertificate() has it; undefined: it showed none. */
-  proven(stream: Stream, certificate?: string): void;
+  onEstablished(stream: Stream, certificate?: string): void;
   /** Nothing follows. */
-  refused(reason: EdgeRefusal): void;
+  refused(reason: GatewayTlsRefusal): void;
 }
 
-export class EdgeTls {
+export class GatewayTls {
   readonly #loop: Loop;
   readonly #files: TlsFiles;
   readonly #view: Buffer;
   /** Handshakes under way, by address. */
-  readonly #unproven = new Crowd<TlsStream>(HANDSHAKES_MAX);
+  readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
   readonly #waiting = new WeakMap<
     TlsStream,
-    { readonly terms: TlsTerms; readonly client: EdgeClient }
+    { readonly settings: TlsSettings; readonly client: GatewayTlsClient }
   >();
 
-  constructor(loop: Loop, log: Log, credentialPlaces: readonly string[]) {
+  constructor(loop: Loop, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
-    this.#files = new TlsFiles(loop, log, credentialPlaces);
+    this.#files = new TlsFiles(loop, log, credentialDirs);
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
   /** `hello`: all that was received of `carrier`, which is not to be used any more. */
-  accept(carrier: TcpStream, hello: Uint8Array, terms: TlsTerms, client: EdgeClient): void {
-    const context = this.#files.serverContextOf(terms, client.serverName);
+  accept(tcp: TcpStream, hello: Uint8Array, settings: TlsSettings, client: GatewayTlsClient): void {
+    const context = this.#files.serverContextOf(settings, client.serverName);
     if (context === undefined) {
-      carrier.reset();
+      tcp.reset();
       client.refused("no_certificate");
       return;
     }
     const stream = new TlsStream(this.#loop, this.#view, IGNORE, "outside");
-    stream.peerAddress = carrier.peerAddress;
-    stream.peerPort = carrier.peerPort;
-    this.#waiting.set(stream, { terms, client });
-    const caller = networkOf(carrier.peerAddress);
-    const room = this.#unproven.makeRoom(caller, () => true);
-    if (typeof room === "object") this.#refuse(room.ends, "overloaded");
-    this.#unproven.add(caller, stream);
+    stream.peerAddress = tcp.peerAddress;
+    stream.peerPort = tcp.peerPort;
+    this.#waiting.set(stream, { settings, client });
+    const caller = networkOf(tcp.peerAddress);
+    const admission = this.#unverified.admit(caller, () => true);
+    if (typeof admission === "object") this.#refuse(admission.evict, "overloaded");
+    this.#unverified.add(caller, stream);
     stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () => {
-      this.#unproven.delete(caller, stream);
-      this.#tell(stream, "tls_error"); // unless it is done
+      this.#unverified.delete(caller, stream);
+      this.#notifyRefused(stream, "tls_error"); // unless it is done
     });
-    const fd = carrier.handOff();
+    const fd = tcp.handOff();
     const begin = (): boolean => {
       if (stream.isGone) {
         this.#loop.closeLater(fd);
@@ -81,9 +81,9 @@ export class EdgeTls {
         received: hello,
         tls: {
           secureContext: context,
-          requestCert: terms.clients !== undefined,
+          requestCert: settings.clients !== undefined,
           rejectUnauthorized: false,
-          ALPNProtocols: wireAlpn(terms.alpn),
+          ALPNProtocols: wireAlpn(settings.alpn),
         },
         socket: this.#handlers,
       });
@@ -99,15 +99,15 @@ export class EdgeTls {
         this.#loop.closeLater(fd);
       },
     };
-    if (handshakeTurns(this.#loop).ask(waiter)) begin();
+    if (handshakeQueueOf(this.#loop).request(waiter)) begin();
   }
 
-  #refuse(stream: TlsStream, reason: EdgeRefusal): void {
-    this.#tell(stream, reason);
+  #refuse(stream: TlsStream, reason: GatewayTlsRefusal): void {
+    this.#notifyRefused(stream, reason);
     stream.reset();
   }
 
-  #tell(stream: TlsStream, reason: EdgeRefusal): void {
+  #notifyRefused(stream: TlsStream, reason: GatewayTlsRefusal): void {
     const waiting = this.#waiting.get(stream);
     this.#waiting.delete(stream);
     waiting?.client.refused(reason);
@@ -120,7 +120,7 @@ export class EdgeTls {
       const stream = socket.data;
       const waiting = this.#waiting.get(stream);
       if (waiting === undefined) return; // a second verdict
-      const { clients } = waiting.terms;
+      const { clients } = waiting.settings;
       const certificate = clients && certificateOf(socket);
       const refusal = clients && clientRefusal(certificate, error, clients);
       if (refusal !== undefined) {
@@ -132,7 +132,7 @@ export class EdgeTls {
       setOption(this.#loop, socket.fd, SOL_TCP, TCP_QUICKACK, 1);
       stream.handshakeDone();
       stream.setOpen();
-      waiting.client.proven(stream, certificate && describeCertificate(certificate));
+      waiting.client.onEstablished(stream, certificate && describeCertificate(certificate));
     },
   };
 }
@@ -144,20 +144,20 @@ const certificateOf = (socket: RawSocket): X509Certificate | undefined =>
 function clientRefusal(
   certificate: X509Certificate | undefined,
   error: Error | null,
-  terms: ClientTerms,
-): EdgeRefusal | undefined {
-  if (certificate === undefined) return terms.isRequired ? "no_certificate" : undefined;
+  settings: ClientCertSettings,
+): GatewayTlsRefusal | undefined {
+  if (certificate === undefined) return settings.isRequired ? "no_certificate" : undefined;
   const refusal = chainRefusal(error);
-  if (refusal !== undefined && !terms.skipsVerification) return refusal;
+  if (refusal !== undefined && !settings.skipsVerification) return refusal;
   // A session is resumed for days, without another look at the certificate that it began with.
-  const isOver = Date.parse(certificate.validTo) <= Date.now();
-  if (isOver && !terms.skipsVerification) return "expired";
-  const { names, hashes, keys } = terms;
+  const isExpired = Date.parse(certificate.validTo) <= Date.now();
+  if (isExpired && !settings.skipsVerification) return "expired";
+  const { names, hashes, keys } = settings;
   const own = namesIn(certificate).map((name) => name.replace(/^[^:]+:/, ""));
   if (names !== undefined && !names.some((name) => own.includes(name))) return "wrong_name";
   if (hashes === undefined && keys === undefined) return undefined;
-  const isKnown = hashes?.includes(hashOf(certificate)) || keys?.includes(keyHashOf(certificate));
-  return isKnown ? undefined : "wrong_certificate";
+  const isPinned = hashes?.includes(hashOf(certificate)) || keys?.includes(keyHashOf(certificate));
+  return isPinned ? undefined : "wrong_certificate";
 }
 
 const hashOf = ({ fingerprint256 }: X509Certificate): string =>

@@ -3,31 +3,31 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { SILENT_LOG } from "../../base/log.ts";
-import type { TlsTerms } from "../../base/net/tls-settings.ts";
+import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Loop } from "../loop/loop.ts";
 import { TlsFiles } from "./tls-files.ts";
 
-const place = mkdtempSync(join(tmpdir(), "ironmesh-tls-files-"));
-afterAll(() => rmSync(place, { recursive: true }));
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-tls-files-"));
+afterAll(() => rmSync(directory, { recursive: true }));
 
-const terms: TlsTerms = {
+const settings: TlsSettings = {
   credentials: [{ name: "shop" }],
   minVersion: "TLSv1.2",
   maxVersion: "TLSv1.3",
   alpn: [],
 };
-const authority = await testAuthority();
-const leaf = () => testLeaf(authority, ["shop.example.com"]);
+const ca = await testCa();
+const leaf = () => testLeaf(ca, ["shop.example.com"]);
 
 /** What connections get after each step, a second apart. */
 function contextsAfter(...steps: readonly (() => void)[]): unknown[] {
-  return contextsFor(terms, ...steps);
+  return contextsFor(settings, ...steps);
 }
-function contextsFor(wanted: TlsTerms, ...steps: readonly (() => void)[]): unknown[] {
+function contextsFor(wanted: TlsSettings, ...steps: readonly (() => void)[]): unknown[] {
   let nowMs = 0;
-  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [place]);
+  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [directory]);
   return steps.map((step) => {
     step();
     nowMs += 1_000;
@@ -37,9 +37,9 @@ function contextsFor(wanted: TlsTerms, ...steps: readonly (() => void)[]): unkno
 let writtenSeconds = 0;
 /** Deno reports whole milliseconds, so two writes of a test could have the same time. */
 const write = (file: string, text: string) => (): void => {
-  mkdirSync(join(place, "shop"), { recursive: true });
-  writeFileSync(join(place, "shop", file), text);
-  utimesSync(join(place, "shop", file), ++writtenSeconds, writtenSeconds);
+  mkdirSync(join(directory, "shop"), { recursive: true });
+  writeFileSync(join(directory, "shop", file), text);
+  utimesSync(join(directory, "shop", file), ++writtenSeconds, writtenSeconds);
 };
 
 test("while a certificate is replaced and its key is not yet, the earlier pair serves", async () => {
@@ -49,14 +49,14 @@ test("while a certificate is replaced and its key is not yet, the earlier pair s
     write("tls.key", before.keyPem),
     write("tls.crt", after.certificates.join("")),
     write("tls.key", after.keyPem),
-    () => rmSync(join(place, "shop", "tls.key")),
+    () => rmSync(join(directory, "shop", "tls.key")),
   );
   expect(none).toBeUndefined();
   expect(first).toBeDefined();
   expect(half).toBe(first);
   expect(second).not.toBe(first);
   expect(gone).toBeUndefined();
-  rmSync(join(place, "shop"), { recursive: true });
+  rmSync(join(directory, "shop"), { recursive: true });
 });
 
 test("key and chain may be one file", async () => {
@@ -68,11 +68,11 @@ test("key and chain may be one file", async () => {
 test("an empty list of authorities lets nobody in, and one that is being written keeps the earlier", async () => {
   const { keyPem, certificates } = await leaf();
   write("tls.pem", keyPem + certificates.join(""))();
-  const clients = { isRequired: true, authorities: { name: "shop" } } as const;
+  const clients = { isRequired: true, trustedCas: { name: "shop" } } as const;
   const [empty, whole, truncated, noPair] = contextsFor(
-    { ...terms, clients },
+    { ...settings, clients },
     write("ca.crt", ""),
-    write("ca.crt", authority.pem),
+    write("ca.crt", ca.pem),
     write("ca.crt", ""),
     write("tls.pem", ""),
   );
@@ -85,17 +85,17 @@ test("an empty list of authorities lets nobody in, and one that is being written
 test("a credential's authorities, certificate and key hold for calls, and without them none is made", async () => {
   const { keyPem, certificates } = await leaf();
   let nowMs = 0;
-  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [place]);
+  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [directory]);
   const contexts = (): boolean[] => {
     nowMs += 1_000;
     const all = [{ caCredential: "shop" }, { caCredential: "shop", credential: "shop" }];
     return all.map((one) => files.contextOf(one) !== undefined);
   };
   expect(contexts()).toEqual([false, false]);
-  write("ca.crt", authority.pem)();
+  write("ca.crt", ca.pem)();
   expect(contexts()).toEqual([true, false]);
   write("tls.crt", certificates.join(""))();
   write("tls.key", keyPem)();
   expect(contexts()).toEqual([true, true]);
-  rmSync(join(place, "shop"), { recursive: true });
+  rmSync(join(directory, "shop"), { recursive: true });
 });

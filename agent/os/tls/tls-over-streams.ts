@@ -11,7 +11,7 @@ import type { Loop } from "../loop/loop.ts";
 import { connectTcp } from "../loop/socket.ts";
 import { TcpStream } from "../tcp/tcp.ts";
 import { TcpListener } from "../tcp/tcp-listener.ts";
-import { HandshakeTurns } from "./accept-queue.ts";
+import { HandshakeQueue } from "./accept-queue.ts";
 import { StreamDuplex } from "./stream-duplex.ts";
 import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";
 import { certificateOf, type TlsError, verdictOf } from "./tls-verdict.ts";
@@ -28,7 +28,7 @@ import type {
 /** Servers kept for the next handshake; each has a context of its own, which costs a millisecond to make. */
 const IDLE_SERVERS_MAX = 16;
 /** Of all callers, which take turns. */
-const HANDSHAKES_A_TURN = 2;
+const HANDSHAKES_PER_ITERATION = 2;
 /** Deno keeps a handshake that failed, about 50 KB, until its time is over: 2 minutes if none is given. */
 const HANDSHAKE_MAX_MS = 5_000;
 /** Of one write, and of what is encrypted and not sent yet: beyond this write() takes nothing. */
@@ -41,11 +41,11 @@ const RESET: TlsError = Object.assign(new Error("reset before TLS began"), { cod
 
 export class TlsOverStreams implements TlsRuntime {
   readonly #loop: Loop;
-  readonly #turns: HandshakeTurns;
+  readonly #handshakeQueue: HandshakeQueue;
 
   constructor(loop: Loop) {
     this.#loop = loop;
-    this.#turns = new HandshakeTurns(loop, HANDSHAKES_A_TURN);
+    this.#handshakeQueue = new HandshakeQueue(loop, HANDSHAKES_PER_ITERATION);
   }
 
   listen({ fd, tls: settings, socket: handlers }: ListenOptions): RawListener {
@@ -55,7 +55,7 @@ export class TlsOverStreams implements TlsRuntime {
         const socket = new StreamSocket(this.#loop, stream, handlers);
         handlers.open(socket);
         const beginHandshake = (): boolean => {
-          if (socket.carrier.destroyed) return false;
+          if (socket.transport.destroyed) return false;
           const server = idle.pop() ?? new HandshakeServer(settings, handlers);
           server.accept(socket, () => {
             if (idle.length < IDLE_SERVERS_MAX) idle.push(server);
@@ -64,12 +64,13 @@ export class TlsOverStreams implements TlsRuntime {
         };
         const caller = networkOf(stream.peerAddress);
         // Clients that connect and say nothing, or reset, cost no context: 500 a second kept all others waiting.
-        socket.carrier.onFirst = () => {
-          if (this.#turns.ask({ caller, handshakeSteps: 1, beginHandshake })) beginHandshake();
+        socket.transport.onFirst = () => {
+          if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake }))
+            beginHandshake();
         };
       },
     });
-    return { port: 0, stop: () => listener.giveAway() };
+    return { port: 0, stop: () => listener.handOver() };
   }
 
   connect({
@@ -124,7 +125,7 @@ export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: Acce
   const accepted = new StreamSocket(loop, stream, socket);
   accepted.data = data;
   socket.open(accepted);
-  accepted.carrier.push(received);
+  accepted.transport.push(received);
   const { secureContext, requestCert, ALPNProtocols } = tls;
   const server = new HandshakeServer(
     { secureContext, requestCert, rejectUnauthorized: false, ALPNProtocols },
@@ -178,11 +179,11 @@ class HandshakeServer {
       handshakeTimeout: HANDSHAKE_MAX_MS,
       // As wire format: RFC 7301 3.1.
       ALPNProtocols: settings.ALPNProtocols as unknown as string[],
-      SNICallback: (name, answer) => {
-        this.#current?.socket.asked(name);
+      SNICallback: (name, callback) => {
+        this.#current?.socket.setRequestedName(name);
         const context = name === "" ? undefined : handlers.serverName?.(undefined, name);
-        if (context === false) answer(new Error("no such server name"));
-        else answer(null, context === undefined ? undefined : contextOf(context));
+        if (context === false) callback(new Error("no such server name"));
+        else callback(null, context === undefined ? undefined : contextOf(context));
       },
     });
     const { ca: roots = "" } = own;
@@ -197,14 +198,14 @@ class HandshakeServer {
   /** `whenOver`: it may see the next. A handshake that never ends keeps its server, and goes with it. */
   accept(socket: StreamSocket, whenOver: () => void): void {
     this.#current = { socket, whenOver };
-    this.#server.emit("connection", socket.carrier);
+    this.#server.emit("connection", socket.transport);
   }
 
-  #over(tell: (socket: StreamSocket) => void): void {
+  #over(notify: (socket: StreamSocket) => void): void {
     const current = this.#current;
     this.#current = undefined;
     if (current === undefined) return; // an error after the handshake: its socket tells
-    tell(current.socket);
+    notify(current.socket);
     current.whenOver();
   }
 }
@@ -228,37 +229,37 @@ const contextOf = (context: unknown) => ({ context }) as unknown as tls.SecureCo
 class StreamSocket implements RawSocket {
   // Set by whoever takes `open`, before any other event.
   declare data: TlsStream;
-  readonly carrier: StreamDuplex;
+  readonly transport: StreamDuplex;
   readonly #loop: Loop;
   readonly #stream: TcpStream;
   readonly #handlers: RawHandlers;
   #tls: TLSSocket | undefined;
   #error: TlsError | undefined;
-  #askedName = "";
+  #requestedName = "";
   /** write() was short: `drain` is owed. */
   #wantsDrain = false;
   /** Taken by Deno's TLS in this turn, and perhaps not encrypted yet. */
-  #handingOnBytes = 0;
+  #pendingBytes = 0;
   #isEnding = false;
   /** It is among the loop's leftovers: end() was called, and not all has left. */
-  #isLeftover = false;
+  #isLingering = false;
   #isClosed = false;
 
   constructor(loop: Loop, stream: TcpStream, handlers: RawHandlers) {
     this.#loop = loop;
     this.#stream = stream;
     this.#handlers = handlers;
-    this.carrier = new StreamDuplex(loop, stream);
-    this.carrier.on("error", (error: TlsError) => {
+    this.transport = new StreamDuplex(loop, stream);
+    this.transport.on("error", (error: TlsError) => {
       this.#error ??= error;
     });
-    this.carrier.on("close", () => {
-      if (this.#isLeftover) this.#loop.leftovers--;
-      this.#isLeftover = false;
-      if (this.carrier.onFirst !== undefined) this.failed(this.#error ?? RESET);
+    this.transport.on("close", () => {
+      if (this.#isLingering) this.#loop.lingeringStreams--;
+      this.#isLingering = false;
+      if (this.transport.onFirst !== undefined) this.failed(this.#error ?? RESET);
       this.#close();
     });
-    this.carrier.onAllSent = () => this.#drained();
+    this.transport.onAllSent = () => this.#drained();
   }
 
   get fd(): number {
@@ -282,7 +283,7 @@ class StreamSocket implements RawSocket {
 
   dial({ secureContext, serverName, ALPNProtocols }: ConnectOptions["tls"]): void {
     const socket = tls.connect({
-      socket: this.carrier,
+      socket: this.transport,
       secureContext: contextOf(secureContext),
       servername: serverName,
       ALPNProtocols: ALPNProtocols as unknown as string[],
@@ -319,8 +320,8 @@ class StreamSocket implements RawSocket {
   }
 
   /** The name that the peer asks for, which a handshake that fails does not tell. */
-  asked(name: string): void {
-    this.#askedName = name;
+  setRequestedName(name: string): void {
+    this.#requestedName = name;
   }
 
   failed(error: TlsError): void {
@@ -337,23 +338,23 @@ class StreamSocket implements RawSocket {
 
   /** Deno's TLS takes all that it is given, and hands it on in a microtask of its own, whatever its carrier says. */
   get #isFull(): boolean {
-    return this.#handingOnBytes + this.carrier.writableLength >= UNSENT_BYTES_MAX;
+    return this.#pendingBytes + this.transport.writableLength >= UNSENT_BYTES_MAX;
   }
 
   write(bytes: Uint8Array, start: number, length: number): number {
     const socket = this.#tls;
     if (socket === undefined || this.#isEnding || !socket.writable) return 0;
-    const taken = this.#isFull ? 0 : Math.min(UNSENT_BYTES_MAX, length);
-    this.#wantsDrain = taken < length;
-    if (taken === 0) return 0;
-    socket.write(Uint8Array.prototype.slice.call(bytes, start, start + taken));
-    if (this.#handingOnBytes === 0) setImmediate(this.#handedOn);
-    this.#handingOnBytes += taken;
+    const accepted = this.#isFull ? 0 : Math.min(UNSENT_BYTES_MAX, length);
+    this.#wantsDrain = accepted < length;
+    if (accepted === 0) return 0;
+    socket.write(Uint8Array.prototype.slice.call(bytes, start, start + accepted));
+    if (this.#pendingBytes === 0) setImmediate(this.#onPendingFlushed);
+    this.#pendingBytes += accepted;
     this.#loop.yieldSoon();
-    return taken;
+    return accepted;
   }
-  readonly #handedOn = (): void => {
-    this.#handingOnBytes = 0;
+  readonly #onPendingFlushed = (): void => {
+    this.#pendingBytes = 0;
     this.#drained();
   };
 
@@ -368,10 +369,10 @@ class StreamSocket implements RawSocket {
 
   /** Not Deno's TLS itself, which forgets an end that comes while it is paused: what is on its way in there is still told. */
   pause(): void {
-    this.carrier.hold();
+    this.transport.suspendReading();
   }
   resume(): void {
-    this.carrier.release();
+    this.transport.resumeReading();
   }
   setNoDelay(): void {} // our own sockets have it from the start
 
@@ -381,7 +382,7 @@ class StreamSocket implements RawSocket {
     this.#sendEnd();
   }
   #sendEnd(): void {
-    if (this.#handingOnBytes > 0 || this.carrier.writableLength > 0) return;
+    if (this.#pendingBytes > 0 || this.transport.writableLength > 0) return;
     if (this.#tls?.writableEnded !== false) return;
     this.#tls.end();
     this.#loop.yieldSoon();
@@ -392,16 +393,16 @@ class StreamSocket implements RawSocket {
       this.terminate();
       return;
     }
-    if (!this.#isLeftover && !this.#isClosed) {
-      this.#isLeftover = true;
-      this.#loop.leftovers++;
+    if (!this.#isLingering && !this.#isClosed) {
+      this.#isLingering = true;
+      this.#loop.lingeringStreams++;
     }
     const limit = this.#loop.wheel.after(END_MAX_MS, () => this.terminate());
     socket.resume(); // nobody reads what still comes
     socket.once("finish", () => {
       limit.cancel();
       socket.destroy();
-      this.carrier.end(() => this.carrier.destroy());
+      this.transport.end(() => this.transport.destroy());
       this.#loop.yieldSoon();
     });
     this.shutdown();
@@ -409,13 +410,13 @@ class StreamSocket implements RawSocket {
   terminate(): void {
     this.#stream.reset();
     this.#tls?.destroy();
-    this.carrier.destroy();
+    this.transport.destroy();
     this.#loop.yieldSoon();
   }
 
   getServername(): string {
     const name = this.#tls?.servername as unknown;
-    return typeof name === "string" ? name : this.#askedName;
+    return typeof name === "string" ? name : this.#requestedName;
   }
   exportKeyingMaterial(): Uint8Array {
     throw new Error("this runtime exports no keys of a TLS session");

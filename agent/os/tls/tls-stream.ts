@@ -8,12 +8,12 @@ import type {
   Stream,
   StreamHandler,
 } from "../../base/net/net.ts";
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
 import { unackedBytes } from "../loop/shared-socket.ts";
 import { localEnd, localEndText, setLiveness } from "../loop/socket.ts";
-import { giveBack } from "../sys/memory.ts";
+import { releaseChunk } from "../sys/memory.ts";
 import { certificateFacts } from "./client-certificate.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./dead-peer.ts";
 
@@ -56,7 +56,7 @@ export interface Dialling {
   /** Of an earlier connection, to be resumed. */
   readonly session: Uint8Array | undefined;
   /** By this one's peer. */
-  given: Uint8Array | undefined;
+  issued: Uint8Array | undefined;
 }
 
 const NOTHING = (): void => {};
@@ -80,9 +80,9 @@ export class TlsStream implements Stream, Watched {
   #isClosed = false;
   #isPaused = false;
   #hasPeerEnded = false;
-  #hasToldEnd = false;
+  #hasDeliveredEnd = false;
   /** What came while paused: the runtime's pause() takes effect only after the chunk at hand. */
-  #held: Uint8Array[] = [];
+  #buffered: Uint8Array[] = [];
   #handshakeLimit: { cancel(): void } | undefined;
   #whenHandshakeOver = NOTHING;
 
@@ -164,9 +164,9 @@ export class TlsStream implements Stream, Watched {
   handshakeDone(): void {
     this.#handshakeLimit?.cancel();
     this.#handshakeLimit = undefined;
-    const tell = this.#whenHandshakeOver;
+    const callback = this.#whenHandshakeOver;
     this.#whenHandshakeOver = NOTHING;
-    tell();
+    callback();
   }
   failDial(code: string): void {
     if (this.#isClosed) return;
@@ -175,43 +175,43 @@ export class TlsStream implements Stream, Watched {
   }
 
   received(chunk: Uint8Array): void {
-    if (this.#isClosed || !this.#isOpen) giveBack(chunk, this.#loop);
-    else if (this.#isPaused || this.#held.length > 0) this.#held.push(chunk);
-    else this.#show(chunk);
+    if (this.#isClosed || !this.#isOpen) releaseChunk(chunk, this.#loop);
+    else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(chunk);
+    else this.#deliver(chunk);
   }
   /** A chunk of the runtime's, which nobody else has. */
-  #show(chunk: Uint8Array): void {
+  #deliver(chunk: Uint8Array): void {
     const bytes = this.#loop.arena.bytes;
     for (let at = 0; at < chunk.length; at += RECEIVE_BYTES) {
       if (this.#isPaused) {
-        this.#held.unshift(chunk.slice(at));
+        this.#buffered.unshift(chunk.slice(at));
         break;
       }
       const part = chunk.length <= RECEIVE_BYTES ? chunk : chunk.subarray(at, at + RECEIVE_BYTES);
       bytes.set(part, RECEIVE_AT);
       this.handler.onData(this, bytes, RECEIVE_AT, RECEIVE_AT + part.length);
-      if (isPoisoned) bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + part.length + EDIT_ROOM);
+      if (isPoisoned) bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + part.length + EDIT_HEADROOM);
       if (this.#isClosed) break;
     }
-    giveBack(chunk, this.#loop);
+    releaseChunk(chunk, this.#loop);
   }
   writable(): void {
     if (this.isOpen) this.handler.onWritable(this);
   }
   ended(): void {
     this.#hasPeerEnded = true;
-    this.#tellEnd();
+    this.#deliverEnd();
   }
-  #tellEnd(): void {
+  #deliverEnd(): void {
     if (
       this.#isClosed ||
       this.#isPaused ||
-      this.#held.length > 0 ||
+      this.#buffered.length > 0 ||
       !this.#hasPeerEnded ||
-      this.#hasToldEnd
+      this.#hasDeliveredEnd
     )
       return;
-    this.#hasToldEnd = true;
+    this.#hasDeliveredEnd = true;
     if (this.#isOpen) this.handler.onEnd(this);
     else this.closed(undefined);
   }
@@ -235,10 +235,10 @@ export class TlsStream implements Stream, Watched {
     if (this.#isWatched) this.#watch ??= new PeerWatch(this.#loop, socket.fd, this);
     return Math.max(0, socket.write(from, start, end - start));
   }
-  unwatched(): void {
+  onAllAcked(): void {
     this.#watch = undefined;
   }
-  unanswered(): void {
+  onPeerDead(): void {
     this.#watch = undefined;
     const socket = this.#socket;
     this.closed({ code: "ETIMEDOUT" });
@@ -255,12 +255,12 @@ export class TlsStream implements Stream, Watched {
     this.#loop.again({ onReady: () => this.#catchUp() });
   }
   #catchUp(): void {
-    while (this.#held.length > 0 && !this.#isPaused && !this.#isClosed)
-      this.#show(this.#held.shift() as Uint8Array);
+    while (this.#buffered.length > 0 && !this.#isPaused && !this.#isClosed)
+      this.#deliver(this.#buffered.shift() as Uint8Array);
     if (this.#isPaused || this.#isClosed) return;
     this.#socket?.resume();
     this.#loop.yieldSoon();
-    this.#tellEnd();
+    this.#deliverEnd();
   }
   endWrite(): void {
     if (this.isOpen) this.#socket?.shutdown();
@@ -279,7 +279,7 @@ export class TlsStream implements Stream, Watched {
   hasUndelivered(): boolean {
     if (this.#isWatched || !this.isOpen || this.#socket === undefined) return false;
     this.#loop.batch?.run(); // on Deno the records go through a TcpStream
-    return unackedBytes(this.#loop.room, this.#socket.fd) > 0;
+    return unackedBytes(this.#loop.scratch, this.#socket.fd) > 0;
   }
   reset(): void {
     if (this.#isClosed) return;

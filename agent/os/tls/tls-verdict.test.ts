@@ -1,30 +1,30 @@
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
-import { testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
-import { isVouchedFor, verdictOf } from "./tls-verdict.ts";
+import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
 
 const A = "spiffe://test.mesh/ns/default/sa/a";
 const read = (pem: string | undefined) => new X509Certificate(pem ?? "");
 
 test("a certificate is vouched for by its own root alone, and until it expires", async () => {
-  const [root, other] = [await testAuthority(), await testAuthority("other")];
+  const [root, other] = [await testCa(), await testCa("other")];
   const leaf = read((await testLeaf(root, [A])).certificates[0]);
-  const forged = read((await testLeaf(await testAuthority(), [A])).certificates[0]);
+  const forged = read((await testLeaf(await testCa(), [A])).certificates[0]);
   const old = read((await testLeaf(root, [A], -60_000)).certificates[0]);
   const both = `${other.pem}\n${root.pem}`;
-  expect(isVouchedFor(leaf, both)).toBe(true);
+  expect(chainsToRoot(leaf, both)).toBe(true);
   expect(
     [leaf, leaf, forged, old].map((one, at) =>
-      isVouchedFor(one, ["", other.pem, both, both][at] ?? ""),
+      chainsToRoot(one, ["", other.pem, both, both][at] ?? ""),
     ),
   ).toEqual([false, false, false, false]);
 });
 
 test("a client that resumes is judged by its certificate, whatever the runtime says of it", async () => {
-  const root = await testAuthority();
+  const root = await testCa();
   const own = (await testLeaf(root, [A])).certificates[0];
-  const forged = (await testLeaf(await testAuthority(), [A])).certificates[0];
+  const forged = (await testLeaf(await testCa(), [A])).certificates[0];
   const resumed = (pem: string | undefined) =>
     ({
       authorized: true,

@@ -8,17 +8,17 @@ const CHAIN_LENGTH_MAX = 4;
 
 /** Undefined: its chain holds. Never undefined unless node:tls says so. `roots`: PEM, of an accepted one. */
 export function verdictOf(socket: TLSSocket, roots = ""): TlsError | undefined {
-  const shown = socket.isSessionReused() ? socket.getPeerX509Certificate() : undefined;
-  const isDoubted = shown !== undefined && !isVouchedFor(shown, roots);
-  if (socket.authorized && !isDoubted) return undefined;
+  const presented = socket.isSessionReused() ? socket.getPeerX509Certificate() : undefined;
+  const isUntrusted = presented !== undefined && !chainsToRoot(presented, roots);
+  if (socket.authorized && !isUntrusted) return undefined;
   const found = socket.authorizationError as unknown as { code?: string } | string | undefined;
   const code =
     (typeof found === "string" ? found : found?.code) ?? "UNABLE_TO_VERIFY_LEAF_SIGNATURE";
   const error = (text: string): TlsError => Object.assign(new Error(text), { code: text });
   // Deno says of an expired certificate that its signature cannot be verified.
   const certificate = certificateOf(socket);
-  const isOfTime = code === "UNABLE_TO_VERIFY_LEAF_SIGNATURE" && certificate !== undefined;
-  return error(isOfTime && isOutsideItsTime(certificate) ? "CERT_HAS_EXPIRED" : code);
+  const mayBeExpired = code === "UNABLE_TO_VERIFY_LEAF_SIGNATURE" && certificate !== undefined;
+  return error(mayBeExpired && isOutOfValidity(certificate) ? "CERT_HAS_EXPIRED" : code);
 }
 
 interface Dated extends PeerCertificate {
@@ -26,18 +26,18 @@ interface Dated extends PeerCertificate {
 }
 export const certificateOf = (socket: TLSSocket): Dated | undefined =>
   socket.getPeerX509Certificate() as unknown as Dated | undefined;
-const isOutsideItsTime = ({ validFrom, validTo }: Dated): boolean =>
+const isOutOfValidity = ({ validFrom, validTo }: Dated): boolean =>
   !(Date.parse(validFrom) <= Date.now() && Date.now() < Date.parse(validTo));
 
 /** Of a resumed session. Deno calls each client that resumes "authorized", also where the session is that of another listener, which asked for a
  *  certificate and did not judge it. The client proved in its full handshake that it has the leaf's key. `roots`: PEM. */
-export function isVouchedFor(leaf: X509Certificate, roots: string): boolean {
+export function chainsToRoot(leaf: X509Certificate, roots: string): boolean {
   const trusted = (
     roots.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []
   ).map((pem) => new X509Certificate(pem));
   let at = leaf;
   for (let length = 1; length <= CHAIN_LENGTH_MAX; length++) {
-    if (!isOfNow(at)) return false;
+    if (!isCurrentlyValid(at)) return false;
     const signed = at;
     if (trusted.some((root) => isIssuer(root, signed))) return true;
     const issuer = at.issuerCertificate;
@@ -50,5 +50,5 @@ export function isVouchedFor(leaf: X509Certificate, roots: string): boolean {
 const isIssuer = (issuer: X509Certificate, of: X509Certificate): boolean =>
   issuer.ca && of.checkIssued(issuer) && of.verify(issuer.publicKey);
 
-const isOfNow = ({ validFrom, validTo }: X509Certificate): boolean =>
+const isCurrentlyValid = ({ validFrom, validTo }: X509Certificate): boolean =>
   Date.parse(validFrom) <= Date.now() && Date.now() < Date.parse(validTo);

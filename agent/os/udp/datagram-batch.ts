@@ -21,7 +21,7 @@ export class DatagramBatch {
   }
 
   /** False: run() first. */
-  hasRoom(bytes: number): boolean {
+  hasCapacity(bytes: number): boolean {
     return this.#end + bytes <= DATAGRAMS_AT + DATAGRAMS_BYTES;
   }
 
@@ -36,7 +36,7 @@ export class DatagramBatch {
   }
 
   /** Once for each time that it begins to have something here. */
-  list(socket: BatchedSocket): void {
+  register(socket: BatchedSocket): void {
     if (this.#sockets.length === 0) this.#loop.sendSoon(this);
     this.#sockets.push(socket);
   }

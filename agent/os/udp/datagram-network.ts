@@ -1,11 +1,11 @@
 // agent/base/net/datagrams.ts on real sockets.
 import type {
   Aead,
-  Answerer,
   AppCall,
   DatagramEvents,
   DatagramNetwork,
   DatagramSocket,
+  ReplySender,
 } from "../../base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "../../base/net/net.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
@@ -14,7 +14,7 @@ import { exportsKeys } from "../sys/runtime.ts";
 import type { AppDials } from "../tcp/transparent-dial.ts";
 import { TlsStream } from "../tls/tls-stream.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
-import { RawAnswers } from "./raw-sender.ts";
+import { RawSockets } from "./raw-sender.ts";
 import { callApp } from "./udp-apps.ts";
 import { UdpSocket } from "./udp-socket.ts";
 
@@ -23,14 +23,14 @@ export class OsDatagrams implements DatagramNetwork {
   readonly canSeal = exportsKeys();
   readonly #loop: Loop;
   readonly #batch: DatagramBatch;
-  readonly #answers: RawAnswers;
+  readonly #replies: RawSockets;
   readonly #apps: AppDials;
 
   constructor(loop: Loop, apps: AppDials) {
     this.#loop = loop;
     this.#apps = apps;
     this.#batch = new DatagramBatch(loop);
-    this.#answers = new RawAnswers(loop);
+    this.#replies = new RawSockets(loop);
     // What is sent is copied to the last 64 KiB.
     const end = SCRATCH_AT + SCRATCH_BYTES - 65_536 - 64;
     this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
@@ -44,7 +44,7 @@ export class OsDatagrams implements DatagramNetwork {
     return callApp(this.#loop, this.#batch, this.#apps, call, events);
   }
 
-  beside(
+  connectAlongside(
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
@@ -53,7 +53,7 @@ export class OsDatagrams implements DatagramNetwork {
     const to = { address: tls.peerAddress, port: ports.to };
     // Each end hears only the other address of that connection.
     const from = { address: tls.localAddress, port: ports.from ?? 0 };
-    return UdpSocket.open(this.#loop, this.#batch, { to, from, isGathered: true }, events);
+    return UdpSocket.open(this.#loop, this.#batch, { to, from, usesGro: true }, events);
   }
 
   exportKey(stream: Stream, label: string, bytes: number): Uint8Array {
@@ -64,8 +64,8 @@ export class OsDatagrams implements DatagramNetwork {
     return new AesGcm(key);
   }
 
-  answerer(from: OriginalDestination, to: OriginalDestination): Answerer {
-    return this.#answers.answerer(from, to);
+  replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {
+    return this.#replies.replySender(from, to);
   }
 }
 

@@ -9,7 +9,7 @@ test("streams of an address that says nothing keep no other member's question ou
   const config = { port, hasIpv6: false, streamBytesMax: 1_000 };
   const member = new GossipSocket(config, {
     onDatagram() {},
-    onQuestion: (bytes) => Uint8Array.from(bytes, (byte) => byte + 1),
+    onRequest: (bytes) => Uint8Array.from(bytes, (byte) => byte + 1),
   });
   await member.listen();
   const silent = await Promise.all(
@@ -20,26 +20,26 @@ test("streams of an address that says nothing keep no other member's question ou
       return socket;
     }),
   );
-  const answer = await new Promise<Uint8Array | undefined>((resolve) =>
-    member.ask("127.0.0.1", port, Uint8Array.of(1, 2, 3), resolve),
+  const response = await new Promise<Uint8Array | undefined>((resolve) =>
+    member.request("127.0.0.1", port, Uint8Array.of(1, 2, 3), resolve),
   );
-  expect(answer).toEqual(Uint8Array.of(2, 3, 4));
+  expect(response).toEqual(Uint8Array.of(2, 3, 4));
   for (const socket of silent) socket.destroy();
   member.close();
 });
 
 test("a flood of datagrams from one address keeps no other member's out", async () => {
   const port = await freePort();
-  const heard: number[] = [];
+  const received: number[] = [];
   const until = Promise.withResolvers<void>();
   const member = new GossipSocket(
     { port, hasIpv6: false, streamBytesMax: 1_000, datagramsPerSecondMax: 100 },
     {
       onDatagram: ([first = 0]) => {
-        heard.push(first);
+        received.push(first);
         if (first === 2) until.resolve();
       },
-      onQuestion: () => undefined,
+      onRequest: () => undefined,
     },
   );
   await member.listen();
@@ -51,51 +51,51 @@ test("a flood of datagrams from one address keeps no other member's out", async 
   const other = createSocket("udp4");
   await send(other, 2);
   await until.promise;
-  expect(heard.filter((one) => one === 1).length).toBeLessThanOrEqual(20); // two seconds at most
+  expect(received.filter((one) => one === 1).length).toBeLessThanOrEqual(20); // two seconds at most
   for (const socket of [flood, other]) socket.close();
   member.close();
 });
 
 test("short questions with long answers use up what one address may ask, and no other's", async () => {
   const port = await freePort();
-  const answer = new Uint8Array(1_048_576);
-  let answered = 0;
+  const response = new Uint8Array(1_048_576);
+  let responses = 0;
   const member = new GossipSocket(
-    { port, hasIpv6: false, streamBytesMax: answer.length },
+    { port, hasIpv6: false, streamBytesMax: response.length },
     {
       onDatagram() {},
-      onQuestion: () => {
-        answered++;
-        return answer;
+      onRequest: () => {
+        responses++;
+        return response;
       },
     },
   );
   await member.listen();
-  const ask = (localAddress: string): Promise<void> =>
+  const request = (localAddress: string): Promise<void> =>
     new Promise((resolve) => {
       const socket = connect({ host: "127.0.0.1", port, localAddress });
       socket.on("error", () => {});
       socket.on("close", () => resolve());
       socket.resume().write(Uint8Array.of(0, 0, 0, 1, 7));
     });
-  for (let i = 0; i < 20; i++) await ask("127.0.0.2");
-  expect(answered).toBeLessThan(12);
-  answered = 0;
-  await ask("127.0.0.3");
-  expect(answered).toBe(1);
+  for (let i = 0; i < 20; i++) await request("127.0.0.2");
+  expect(responses).toBeLessThan(12);
+  responses = 0;
+  await request("127.0.0.3");
+  expect(responses).toBe(1);
   member.close();
 });
 
 test("both families have the port, and another process is told that it is taken", async () => {
   const port = await freePort();
-  const heard: number[] = [];
+  const received: number[] = [];
   const config = { port, hasIpv6: true, streamBytesMax: 1_000 };
   const member = new GossipSocket(config, {
-    onDatagram: ([first = 0]) => void heard.push(first),
-    onQuestion: () => undefined,
+    onDatagram: ([first = 0]) => void received.push(first),
+    onRequest: () => undefined,
   });
   await member.listen();
-  const other = new GossipSocket(config, { onDatagram() {}, onQuestion: () => undefined });
+  const other = new GossipSocket(config, { onDatagram() {}, onRequest: () => undefined });
   expect(await other.listen().catch((error: unknown) => error)).toMatchObject({
     code: "EADDRINUSE",
   });
@@ -106,7 +106,7 @@ test("both families have the port, and another process is told that it is taken"
     member.send("::1", port, Uint8Array.of(6));
     await Bun.sleep(20);
   }
-  for (let i = 0; i < 1_000 && new Set(heard).size < 2; i++) await Bun.sleep(5);
-  expect(new Set(heard)).toEqual(new Set([4, 6]));
+  for (let i = 0; i < 1_000 && new Set(received).size < 2; i++) await Bun.sleep(5);
+  expect(new Set(received)).toEqual(new Set([4, 6]));
   member.close();
 });

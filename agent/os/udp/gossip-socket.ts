@@ -1,8 +1,8 @@
 // The gossip member's sockets, on the main thread: datagrams, and streams of one question and one answer (4 bytes of length, big
 // endian, then that many). What the bytes mean is membership/'s affair; here they are bounded in size, number and time.
 import { connect, createServer, type Server, type Socket } from "node:net";
-import { Crowd } from "../../base/fair-set.ts";
-import { type Budget, Budgets } from "../../base/keyed-rate-limiter.ts";
+import { FairSet } from "../../base/fair-set.ts";
+import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import { listenOn } from "../tcp/listening-socket.ts";
@@ -11,7 +11,7 @@ import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 export interface GossipSocketEvents {
   onDatagram(bytes: Uint8Array): void;
   /** The answer; undefined: none is owed. */
-  onQuestion(bytes: Uint8Array): Uint8Array | undefined;
+  onRequest(bytes: Uint8Array): Uint8Array | undefined;
 }
 
 export interface GossipSocketConfig {
@@ -35,7 +35,7 @@ const DATAGRAMS_PER_SECOND_MAX = 20_000;
 const ADDRESS_PART = 1 / 10;
 /** KiB of questions by stream from one address, and of the answers, which may be much longer; to cipher or decipher one takes some 70 us. All of
  *  a large pool is 300 each way, every half minute. */
-const QUESTION_KIB: Budget = { burst: 8_192, regainMs: 20 };
+const REQUEST_KIB: Budget = { burst: 8_192, refillMs: 20 };
 
 export class GossipSocket {
   readonly #config: GossipSocketConfig;
@@ -44,13 +44,13 @@ export class GossipSocket {
   readonly #udp: { [family in "4" | "6"]?: MainDatagrams } = {};
   readonly #servers: Server[] = [];
   readonly #own = new Set<Socket>();
-  readonly #others = new Crowd<Socket>(STREAMS_MAX);
+  readonly #others = new FairSet<Socket>(STREAMS_MAX);
   #isClosed = false;
   #second = 0;
   #datagrams = 0;
   /** Of the second at hand, by address. */
   readonly #datagramsOf = new Map<string, number>();
-  readonly #questionsOf = new Budgets(QUESTION_KIB, CLOCK);
+  readonly #requestLimiter = new KeyedRateLimiter(REQUEST_KIB, CLOCK);
 
   constructor(config: GossipSocketConfig, events: GossipSocketEvents) {
     this.#config = config;
@@ -80,29 +80,29 @@ export class GossipSocket {
   }
 
   /** Exactly one answer, perhaps undefined, not within this call. */
-  ask(
+  request(
     address: string,
     port: number,
-    question: Uint8Array,
-    answer: (bytes: Uint8Array | undefined) => void,
+    payload: Uint8Array,
+    onResponse: (bytes: Uint8Array | undefined) => void,
   ): void {
     if (this.#isClosed || this.#own.size >= STREAMS_MAX) {
-      queueMicrotask(() => answer(undefined));
+      queueMicrotask(() => onResponse(undefined));
       return;
     }
     const socket = connect({ host: address, port });
     this.#own.add(socket);
-    let isAnswered = false;
+    let isDone = false;
     const end = (bytes: Uint8Array | undefined): void => {
-      if (isAnswered) return;
-      isAnswered = true;
+      if (isDone) return;
+      isDone = true;
       clearTimeout(timer);
       this.#own.delete(socket);
       socket.destroy();
-      answer(bytes);
+      onResponse(bytes);
     };
     const timer = setTimeout(() => end(undefined), STREAM_MS);
-    socket.on("connect", () => socket.write(framed(question)));
+    socket.on("connect", () => socket.write(framed(payload)));
     socket.on("error", () => end(undefined));
     socket.on("close", () => end(undefined));
     onFrame(socket, this.#config.streamBytesMax, end);
@@ -142,11 +142,11 @@ export class GossipSocket {
       this.#datagrams = 0;
       this.#datagramsOf.clear();
     }
-    const most = this.#config.datagramsPerSecondMax ?? DATAGRAMS_PER_SECOND_MAX;
-    if (this.#isClosed || this.#datagrams >= most) return;
+    const limit = this.#config.datagramsPerSecondMax ?? DATAGRAMS_PER_SECOND_MAX;
+    if (this.#isClosed || this.#datagrams >= limit) return;
     const sender = networkOf(address);
     const count = this.#datagramsOf.get(sender) ?? 0;
-    if (count >= most * ADDRESS_PART) return;
+    if (count >= limit * ADDRESS_PART) return;
     this.#datagramsOf.set(sender, count + 1);
     this.#datagrams++;
     this.#events.onDatagram(bytes);
@@ -154,8 +154,8 @@ export class GossipSocket {
 
   #serve(socket: Socket): void {
     const caller = networkOf(socket.remoteAddress ?? "");
-    const room = this.#others.makeRoom(caller, () => true);
-    if (typeof room === "object") room.ends.destroy();
+    const admission = this.#others.admit(caller, () => true);
+    if (typeof admission === "object") admission.evict.destroy();
     this.#others.add(caller, socket);
     const timer = setTimeout(() => socket.destroy(), STREAM_MS);
     socket.on("error", () => socket.destroy());
@@ -163,16 +163,16 @@ export class GossipSocket {
       clearTimeout(timer);
       this.#others.delete(caller, socket);
     });
-    onFrame(socket, this.#config.streamBytesMax, (question) => {
-      const kib = 1 + Math.floor((question?.length ?? 0) / 1_024);
-      const isHeard = question !== undefined && this.#questionsOf.take(caller, kib) === 0;
-      const answer = isHeard ? this.#events.onQuestion(question) : undefined;
-      if (answer === undefined) {
+    onFrame(socket, this.#config.streamBytesMax, (payload) => {
+      const kib = 1 + Math.floor((payload?.length ?? 0) / 1_024);
+      const isAllowed = payload !== undefined && this.#requestLimiter.take(caller, kib) === 0;
+      const response = isAllowed ? this.#events.onRequest(payload) : undefined;
+      if (response === undefined) {
         socket.destroy();
         return;
       }
-      this.#questionsOf.charge(caller, Math.floor(answer.length / 1_024));
-      socket.end(framed(answer));
+      this.#requestLimiter.charge(caller, Math.floor(response.length / 1_024));
+      socket.end(framed(response));
     });
   }
 }
@@ -192,7 +192,7 @@ function framed(bytes: Uint8Array): Uint8Array {
 function onFrame(
   socket: Socket,
   bytesMax: number,
-  take: (frame: Uint8Array | undefined) => void,
+  callback: (frame: Uint8Array | undefined) => void,
 ): void {
   let parts: Uint8Array[] = [];
   let have = 0;
@@ -200,7 +200,7 @@ function onFrame(
   const finish = (frame: Uint8Array | undefined): void => {
     isOver = true;
     parts = [];
-    take(frame);
+    callback(frame);
   };
   socket.on("data", (bytes: Uint8Array) => {
     if (isOver) return;

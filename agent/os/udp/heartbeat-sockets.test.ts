@@ -15,11 +15,11 @@ function pair(address: string) {
   open.push(one, other);
   const portOf = ({ ports }: HeartbeatSockets): number =>
     (address.includes(":") ? ports.ipv6 : ports.ipv4) ?? 0;
-  one.aim({
+  one.setPlan({
     sent: [{ address, port: portOf(other), token: token(1) }],
     awaited: [{ token: token(2) }],
   });
-  other.aim({
+  other.setPlan({
     sent: [{ address, port: portOf(one), token: token(2) }],
     awaited: [{ token: token(3) }, { token: token(1) }],
   });
@@ -29,44 +29,44 @@ function pair(address: string) {
 for (const address of ["127.0.0.1", "::1"])
   test(`heartbeats wait in the socket until they are asked for, by ${address}`, () => {
     const { one, other } = pair(address);
-    one.turn();
-    one.turn();
-    expect(other.turn()).toBe(0b10);
-    expect(other.turn()).toBe(0);
-    expect(one.turn()).toBe(0b1);
+    one.exchange();
+    one.exchange();
+    expect(other.exchange()).toBe(0b10);
+    expect(other.exchange()).toBe(0);
+    expect(one.exchange()).toBe(0b1);
   });
 
 test("they come also from a neighbour that knows this member by an address of the other family", () => {
   const { one, other, portOf } = pair("127.0.0.1");
   // As it was asked: for IPv4, by which the other one reaches it.
-  one.aim({
+  one.setPlan({
     sent: [{ address: "::1", port: portOf(other), token: token(1) }],
     awaited: [{ token: token(2) }],
   });
-  one.turn();
-  expect(other.turn()).toBe(0b10);
-  expect(one.turn()).toBe(0b1);
+  one.exchange();
+  expect(other.exchange()).toBe(0b10);
+  expect(one.exchange()).toBe(0b1);
 });
 
 test("what is no heartbeat counts for nothing, and a flood keeps none back for good", async () => {
   const { one, other, portOf } = pair("127.0.0.1");
-  const stranger = createSocket("udp4");
+  const sender = createSocket("udp4");
   const send = (bytes: Uint8Array) =>
-    new Promise((resolve) => stranger.send(bytes, portOf(other), "127.0.0.1", resolve));
+    new Promise((resolve) => sender.send(bytes, portOf(other), "127.0.0.1", resolve));
   await send(token(4));
   await send(token(1).subarray(1));
   await send(Uint8Array.of(...token(1), 0));
-  expect(other.turn()).toBe(0);
+  expect(other.exchange()).toBe(0);
   for (let i = 0; i < 300; i++) await send(token(4));
-  for (let i = 0; i < 5; i++) other.turn();
-  one.turn();
-  expect(other.turn()).toBe(0b10);
-  stranger.close();
+  for (let i = 0; i < 5; i++) other.exchange();
+  one.exchange();
+  expect(other.exchange()).toBe(0b10);
+  sender.close();
 });
 
 test("they are closed with a thread that dies", () => {
   const loop = new Loop();
   new HeartbeatSockets(loop);
   const { descriptors } = loop;
-  expect(closeLeftBehind({ descriptors, belongings: { mappings: [], descriptors: [] } })).toBe(2);
+  expect(closeLeftBehind({ descriptors, resources: { mappings: [], descriptors: [] } })).toBe(2);
 });

@@ -92,7 +92,7 @@ export class HeartbeatSockets {
   }
 
   /** At most TARGETS_MAX of each. */
-  aim({ sent, awaited }: Plan): void {
+  setPlan({ sent, awaited }: Plan): void {
     const { bytes } = this.#loop.arena;
     this.#targets = sent.slice(0, TARGETS_MAX).flatMap(({ address, port, token }, i) => {
       const at = HEARTBEATS_AT + i * TARGET_BYTES;
@@ -107,7 +107,7 @@ export class HeartbeatSockets {
   }
 
   /** See membership/heartbeats.ts. */
-  turn(): number {
+  exchange(): number {
     const { libc, arena } = this.#loop;
     const targets = this.#targets;
     for (let i = 0; i < targets.length; i++) {
@@ -115,16 +115,16 @@ export class HeartbeatSockets {
       libc.sendto(fd, at, TOKEN_BYTES, MSG_DONTWAIT, at + TOKEN_BYTES, length);
     }
     const receive = this.#loop.at(RECEIVE_AT);
-    let came = 0;
+    let arrived = 0;
     for (let i = 0; i < this.#all.length; i++) {
       const fd = this.#all[i] as number;
       for (let reads = 0; reads < READS_MAX; reads++) {
         const count = libc.recv(fd, receive, TOKEN_BYTES + 1, MSG_DONTWAIT);
         if (count < 0) break;
-        if (count === TOKEN_BYTES) came |= this.#find(arena.words);
+        if (count === TOKEN_BYTES) arrived |= this.#find(arena.words);
       }
     }
-    return came;
+    return arrived;
   }
 
   #find(words: Int32Array): number {

@@ -7,7 +7,7 @@ export interface MainDatagrams {
   close(): void;
 }
 
-type Take = (bytes: Uint8Array, address: string) => void;
+type OnDatagram = (bytes: Uint8Array, address: string) => void;
 
 interface BunSocket {
   send(bytes: Uint8Array, port: number, address: string): boolean;
@@ -23,25 +23,30 @@ const IPV6_ONLY = 8;
 /** Takes datagrams at `address` and `port`; rejects with the kernel's `code`. An ICMP refusal of something that was sent ends nothing. */
 export async function openMainDatagrams(
   { address, port }: { readonly address: string; readonly port: number },
-  take: Take,
+  onDatagram: OnDatagram,
 ): Promise<MainDatagrams> {
-  if (!isBun) return await openByNode(address, port, take);
+  if (!isBun) return await openByNode(address, port, onDatagram);
   const { udpSocket } = (globalThis as unknown as { Bun: BunUdp }).Bun;
   return await udpSocket({
     ...{ hostname: address, port, binaryType: "uint8array" },
     ...(address.includes(":") ? { flags: IPV6_ONLY } : {}),
     socket: {
-      data: (_socket: unknown, bytes: Uint8Array, _port: number, from: string) => take(bytes, from),
+      data: (_socket: unknown, bytes: Uint8Array, _port: number, from: string) =>
+        onDatagram(bytes, from),
       error() {},
     },
   });
 }
 
-async function openByNode(address: string, port: number, take: Take): Promise<MainDatagrams> {
+async function openByNode(
+  address: string,
+  port: number,
+  onDatagram: OnDatagram,
+): Promise<MainDatagrams> {
   const { createSocket } = process.getBuiltinModule("node:dgram");
   const isIpv6 = address.includes(":");
   const socket = createSocket(isIpv6 ? { type: "udp6", ipv6Only: true } : { type: "udp4" });
-  socket.on("message", (bytes: Uint8Array, from) => take(bytes, from.address));
+  socket.on("message", (bytes: Uint8Array, from) => onDatagram(bytes, from.address));
   await new Promise<void>((resolve, reject) => {
     socket.once("error", reject);
     socket.bind({ port, address, exclusive: true }, () => {

@@ -1,6 +1,6 @@
 // Answers by the socket that was asked (ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO): it listens on all addresses, and a client takes answers only from the one
 // that it sent to.
-import type { Answerer } from "../../base/net/datagrams.ts";
+import type { ReplySender } from "../../base/net/datagrams.ts";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
 import { AF_INET6, SOL_IP, SOL_IPV6 } from "../sys/libc.ts";
 
@@ -17,25 +17,25 @@ const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 const IPV4_INFO = { level: SOL_IP, type: IP_PKTINFO, bytes: 12, at: 4 };
 const IPV6_INFO = { level: SOL_IPV6, type: IPV6_PKTINFO, bytes: 20, at: 0 };
 
-export interface AskedSocket {
+export interface ReplySocket {
   readonly fd: number;
   /** False: the number may be another socket's by now. */
   readonly isOpen: boolean;
 }
 
-export class AskedAnswerer implements Answerer {
+export class PktinfoSender implements ReplySender {
   readonly #loop: Loop;
-  readonly #socket: AskedSocket;
+  readonly #socket: ReplySocket;
   readonly #client: Uint8Array;
   readonly #own: Uint8Array;
 
   /** `client`, `asked`: their sockaddrs, of one family. */
-  constructor(loop: Loop, socket: AskedSocket, client: Uint8Array, asked: Uint8Array) {
+  constructor(loop: Loop, socket: ReplySocket, client: Uint8Array, local: Uint8Array) {
     const isIpv6 = client[0] === AF_INET6;
     this.#loop = loop;
     this.#socket = socket;
     this.#client = client.slice(0, isIpv6 ? 28 : 16);
-    this.#own = isIpv6 ? asked.slice(8, 24) : asked.slice(4, 8);
+    this.#own = isIpv6 ? local.slice(8, 24) : local.slice(4, 8);
   }
 
   send(bytes: Uint8Array, start: number, end: number): boolean {

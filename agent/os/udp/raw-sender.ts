@@ -1,7 +1,7 @@
 // UDP to programs of this host from an address and port that is not our own (raw(7), IP_HDRINCL; ipv6(7), IPV6_HDRINCL): a virtual IP, another
 // host's, or one that the called app itself holds, where no UDP socket of ours could be bound. Needs CAP_NET_RAW. What leaves
 // here never leaves the host: its destination is where a local program sent from.
-import type { Answerer } from "../../base/net/datagrams.ts";
+import type { ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
@@ -15,8 +15,8 @@ import {
   SOL_IPV6,
   SOL_SOCKET,
 } from "../sys/libc.ts";
-import { ANSWER_MARK } from "../sys/marks.ts";
-import { setSendRoom } from "./udp-socket.ts";
+import { REPLY_MARK } from "../sys/marks.ts";
+import { setSendBuffer } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;
 const IPPROTO_UDP = 17;
@@ -29,7 +29,7 @@ const TTL = 64;
 const PACKET_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 const TO_AT = PACKET_AT - 64;
 
-export class RawAnswers {
+export class RawSockets {
   readonly #loop: Loop;
   #ipv4: number | undefined;
   #ipv6: number | undefined;
@@ -38,10 +38,10 @@ export class RawAnswers {
     this.#loop = loop;
   }
 
-  answerer(from: OriginalDestination, to: OriginalDestination): Answerer {
+  replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {
     const isIpv6 = to.address.includes(":");
     const fd = isIpv6 ? this.#forIpv6() : this.#forIpv4();
-    return new RawAnswerer(this.#loop, fd, from, to);
+    return new RawSender(this.#loop, fd, from, to);
   }
 
   #forIpv4(): number {
@@ -57,14 +57,14 @@ export class RawAnswers {
     const fd = this.#loop.libc.socket(family, SOCK_RAW | SOCK_FLAGS, IPPROTO_RAW);
     if (fd < 0) return fd; // each send() then fails, and is counted
     if (family === AF_INET6) setOption(this.#loop, fd, SOL_IPV6, IPV6_HDRINCL, 1);
-    setOption(this.#loop, fd, SOL_SOCKET, SO_MARK, ANSWER_MARK);
-    setSendRoom(this.#loop, fd);
+    setOption(this.#loop, fd, SOL_SOCKET, SO_MARK, REPLY_MARK);
+    setSendBuffer(this.#loop, fd);
     this.#loop.hold(fd); // so that it is found if this thread dies
     return fd;
   }
 }
 
-class RawAnswerer implements Answerer {
+class RawSender implements ReplySender {
   readonly #loop: Loop;
   readonly #fd: number;
   /** Destination sockaddr, then the packet's heads, lengths and checksum left open. */

@@ -21,20 +21,20 @@ export function callApp(
   const published = isNeighbour ? NEIGHBOUR_MARK : PUBLISHED_MARK;
   const seen = apps.from(from, fromPort ?? 0, address, isPublished ? published : undefined);
   if (seen === undefined) return "EADDRNOTAVAIL";
-  const { isBorrowed = false, mark } = seen;
+  const { isNonLocal: isBorrowed = false, mark } = seen;
   // From loopback the kernel sends nothing to other hosts, so there the answer is ours to pass on. A container is reached by nat, which conntrack has
   // decided on for the caller's own datagrams already.
-  const answersItself =
+  const repliesDirectly =
     fromPort !== undefined && mark !== undefined && !isLoopback(address) && !isPublished;
   const to = { address, port };
   return UdpSocket.open(
     loop,
     batch,
     {
-      to: answersItself || isPublished ? to : answeringEnd(loop, seen.address, to),
+      to: repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to),
       from: { address: seen.address, port: seen.port ?? 0 },
       isForeign: isBorrowed,
-      mark: answersItself ? undefined : mark,
+      mark: repliesDirectly ? undefined : mark,
     },
     events,
   );
@@ -42,7 +42,7 @@ export function callApp(
 
 /** A connected socket hears one address alone. An app that listens on all of them answers from the one that the kernel uses towards the caller,
  *  which on a host of several networks may be another than was called. */
-function answeringEnd(loop: Loop, caller: string, app: OriginalDestination): OriginalDestination {
+function replySourceOf(loop: Loop, caller: string, app: OriginalDestination): OriginalDestination {
   const source = sourceTo(loop, caller);
   if (source === undefined || source === app.address) return app;
   return listensEverywhere(loop, { address: caller, port: 1 }, app)

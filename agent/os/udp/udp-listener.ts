@@ -1,7 +1,7 @@
 // A UDP socket that hears everybody, each datagram with where it was going (IP_RECVORIGDSTADDR, ip(7)). Transparent, it gets those that the redirect's TPROXY
 // brings, and needs CAP_NET_ADMIN; else it is a port of a gateway. All threads have one at the same port; the kernel spreads by the two ends, so a flow stays
 // with its thread.
-import type { Answerer, AskedDatagram } from "../../base/net/datagrams.ts";
+import type { DirectDatagram, ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
@@ -21,8 +21,8 @@ import {
   SOL_SOCKET,
 } from "../sys/libc.ts";
 import { endListener } from "../tcp/listening-socket.ts";
-import { AskedAnswerer, type AskedSocket } from "./pktinfo-sender.ts";
-import { setReceiveRoom } from "./udp-socket.ts";
+import { PktinfoSender, type ReplySocket } from "./pktinfo-sender.ts";
+import { setReceiveBuffer } from "./udp-socket.ts";
 
 const IP_RECVORIGDSTADDR = 20;
 const IPV6_RECVORIGDSTADDR = 74;
@@ -42,10 +42,10 @@ const READS_MAX = 64;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface UdpAcceptor {
-  onDatagram(datagram: AskedDatagram): void;
+  onDatagram(datagram: DirectDatagram): void;
 }
 
-export class UdpListener implements Watcher, AskedDatagram, AskedSocket {
+export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly #loop: Loop;
   readonly fd: number;
   readonly #isIpv6: boolean;
@@ -103,9 +103,9 @@ export class UdpListener implements Watcher, AskedDatagram, AskedSocket {
   get isOpen(): boolean {
     return this.#state !== "closed";
   }
-  answerer(): Answerer {
+  replySender(): ReplySender {
     const sockaddr = (at: number) => this.bytes.subarray(at, at + SOCKADDR_BYTES);
-    return new AskedAnswerer(this.#loop, this, sockaddr(NAME_AT), sockaddr(ORIGINAL_AT));
+    return new PktinfoSender(this.#loop, this, sockaddr(NAME_AT), sockaddr(ORIGINAL_AT));
   }
 
   onReady(): void {
@@ -153,7 +153,7 @@ export class UdpListener implements Watcher, AskedDatagram, AskedSocket {
   }
 
   /** Reads no more, and still answers: what comes is for a successor, which has a copy. */
-  rest(): void {
+  stopReading(): void {
     if (this.#state !== "reads") return;
     this.#state = "rests";
     this.#loop.unwatch(this.fd);
@@ -162,7 +162,7 @@ export class UdpListener implements Watcher, AskedDatagram, AskedSocket {
   /** What waits in it is for whoever else has a copy: the service manager, a successor. */
   close(): void {
     if (this.#state === "closed") return;
-    this.rest();
+    this.stopReading();
     this.#state = "closed";
     this.#loop.closeLater(this.fd);
   }
@@ -170,7 +170,7 @@ export class UdpListener implements Watcher, AskedDatagram, AskedSocket {
   /** For good, for every copy: nobody would read from it. */
   retire(): void {
     if (this.#state === "closed") return;
-    this.rest();
+    this.stopReading();
     this.#state = "closed";
     endListener(this.#loop.libc, this.fd);
   }
@@ -193,7 +193,7 @@ function open(
   const isIpv6 = address.includes(":");
   const fd = libc.socket(isIpv6 ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
-  setReceiveRoom(loop, fd);
+  setReceiveBuffer(loop, fd);
   const level = isIpv6 ? SOL_IPV6 : SOL_IP;
   const isReady =
     setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1) === 0 &&

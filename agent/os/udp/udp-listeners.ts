@@ -3,7 +3,7 @@
 // there is room (WAITING_BYTES_MAX).
 import type { CapturedDatagram } from "../../base/net/datagrams.ts";
 import type { Loop } from "../loop/loop.ts";
-import type { KeptDescriptor } from "../process/sd-notify.ts";
+import type { NamedDescriptor } from "../process/sd-notify.ts";
 import type { ListenerStore } from "../tcp/listener-store.ts";
 import type { ListenerPorts, WorkloadListener } from "../thread-listeners.ts";
 import { openTransparent, UdpListener } from "./udp-listener.ts";
@@ -35,7 +35,7 @@ export class UdpListeners {
   }
 
   /** Opens what is new and closes what is gone. Undefined: nobody has declared UDP. Throws CannotListen. */
-  follow(workloads: readonly WorkloadListener[] | undefined): void {
+  update(workloads: readonly WorkloadListener[] | undefined): void {
     if (this.#isClosed) return;
     const wanted =
       workloads === undefined
@@ -61,7 +61,7 @@ export class UdpListeners {
     const addresses = this.#ports.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
     const onDatagram = (datagram: CapturedDatagram): void => {
       try {
-        this.#take(port, workload, datagram);
+        this.#dispatch(port, workload, datagram);
       } catch (error) {
         this.#to.bug(error);
       }
@@ -76,7 +76,7 @@ export class UdpListeners {
     });
   }
 
-  #take(port: number, workload: string, datagram: CapturedDatagram): void {
+  #dispatch(port: number, workload: string, datagram: CapturedDatagram): void {
     const found = this.#indexOf.get(port);
     if (found?.workload !== workload) return; // it has just passed to another
     if (port === this.#ports.inboundPort) this.#to.takePlain(datagram);
@@ -85,7 +85,7 @@ export class UdpListeners {
   }
 
   /** What a successor has to be given. */
-  get sockets(): readonly KeptDescriptor[] {
+  get sockets(): readonly NamedDescriptor[] {
     return this.#all.map(({ fd }) => this.#store.describe(fd));
   }
   get #all(): readonly UdpListener[] {

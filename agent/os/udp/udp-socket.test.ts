@@ -16,36 +16,36 @@ const encoder = new TextEncoder();
 beforeAll(() => loop.start());
 afterAll(() => loop.stop());
 
-interface Heard {
+interface Peer {
   readonly socket: UdpSocket;
   readonly texts: string[];
   refused: number;
   notSent: number;
 }
 
-function open(toPort: number, fromPort: number, isGathered = false): Heard {
-  const heard = { texts: [] as string[], refused: 0, notSent: 0 };
+function open(toPort: number, fromPort: number, isGathered = false): Peer {
+  const received = { texts: [] as string[], refused: 0, notSent: 0 };
   const end = (port: number) => ({ address: "127.0.0.1", port });
   const socket = UdpSocket.open(
     loop,
     batch,
-    { to: end(toPort), from: end(fromPort), isGathered },
+    { to: end(toPort), from: end(fromPort), usesGro: isGathered },
     {
       onDatagram: (bytes, start, to) => {
-        heard.texts.push(new TextDecoder().decode(bytes.subarray(start, to)));
+        received.texts.push(new TextDecoder().decode(bytes.subarray(start, to)));
       },
-      onRefused: () => void heard.refused++,
+      onRefused: () => void received.refused++,
       onNotSent: (datagrams) => {
-        heard.notSent += datagrams;
+        received.notSent += datagrams;
       },
     },
   );
   if (typeof socket === "string") throw new Error(socket);
-  return Object.assign(heard, { socket });
+  return Object.assign(received, { socket });
 }
 
 /** Two that hear only each other. */
-function pair(isGathered: boolean): [Heard, Heard] {
+function pair(isGathered: boolean): [Peer, Peer] {
   const [one, other] = [freePort(), freePort()];
   return [open(other, one), open(one, other, isGathered)];
 }
@@ -65,15 +65,15 @@ function bound(): number {
   return fd;
 }
 
-function say(socket: DatagramSocket, texts: readonly string[]): boolean[] {
+function sendAll(socket: DatagramSocket, texts: readonly string[]): boolean[] {
   return texts.map((text) => {
     const bytes = encoder.encode(text);
     return socket.send(bytes, 0, bytes.length);
   });
 }
 
-async function until(isSo: () => boolean): Promise<void> {
-  for (const end = Date.now() + 5_000; !isSo(); ) {
+async function until(condition: () => boolean): Promise<void> {
+  for (const end = Date.now() + 5_000; !condition(); ) {
     if (Date.now() > end) throw new Error("it did not come to that within 5 s");
     await new Promise((resolve) => setTimeout(resolve, 1));
   }
@@ -97,7 +97,7 @@ const MIXED = [
 for (const isGathered of [false, true])
   test(`each datagram of a turn comes by itself and in order, received ${isGathered ? "together" : "one by one"}`, async () => {
     const [from, to] = pair(isGathered);
-    expect(say(from.socket, MIXED)).not.toContain(false);
+    expect(sendAll(from.socket, MIXED)).not.toContain(false);
     await until(() => to.texts.length >= MIXED.length);
     expect(to.texts).toEqual(MIXED);
     expect([from.notSent, from.refused]).toEqual([0, 0]);
@@ -109,7 +109,7 @@ test("those of one length leave by one call, as one through the kernel", async (
   setOption(loop, receiver, SOL_UDP, UDP_GRO, 1);
   const from = open(localEnd(loop, receiver).port, freePort());
   const texts = numbered(10, 120);
-  say(from.socket, texts);
+  sendAll(from.socket, texts);
   let first = "";
   await until(() => {
     const received = loop.libc.recv(receiver, loop.at(RECEIVE_AT), RECEIVE_BYTES, 0);
@@ -124,9 +124,9 @@ test("those of one length leave by one call, as one through the kernel", async (
 
 test("what was sent before it was closed leaves", async () => {
   const [from, to] = pair(false);
-  say(from.socket, numbered(3, 50));
+  sendAll(from.socket, numbered(3, 50));
   from.socket.close();
-  expect(say(from.socket, ["late"])).toEqual([false]);
+  expect(sendAll(from.socket, ["late"])).toEqual([false]);
   await until(() => to.texts.length === 3);
   to.socket.close();
 });
@@ -135,9 +135,9 @@ test("where the kernel cannot take several as one, each leaves by itself, and it
   const [from, to] = pair(false);
   const calls = withSendmsg(() => -EINVAL);
   try {
-    say(from.socket, numbered(4, 80));
+    sendAll(from.socket, numbered(4, 80));
     from.socket.flush();
-    say(from.socket, numbered(4, 80));
+    sendAll(from.socket, numbered(4, 80));
     from.socket.flush();
   } finally {
     calls.restore();
@@ -150,10 +150,10 @@ test("where the kernel cannot take several as one, each leaves by itself, and it
 test("a port that nobody listens on is told, and costs none of those that come after somebody does", async () => {
   const [here, there] = [freePort(), freePort()];
   const from = open(there, here);
-  say(from.socket, numbered(3, 80));
+  sendAll(from.socket, numbered(3, 80));
   await until(() => from.refused > 0);
   const to = open(here, there);
-  say(from.socket, numbered(3, 80));
+  sendAll(from.socket, numbered(3, 80));
   await until(() => to.texts.length === 3);
   expect(from.notSent).toBe(0);
   for (const one of [from, to]) one.socket.close();
@@ -162,10 +162,10 @@ test("a port that nobody listens on is told, and costs none of those that come a
 test("an error that an earlier datagram brought is told by the next call, which is made again", async () => {
   const [here, there] = [freePort(), freePort()];
   const from = open(there, here);
-  say(from.socket, numbered(1, 80));
+  sendAll(from.socket, numbered(1, 80));
   from.socket.flush();
   const to = open(here, there);
-  say(from.socket, numbered(3, 80));
+  sendAll(from.socket, numbered(3, 80));
   from.socket.flush(); // before the loop could read the error
   await until(() => to.texts.length === 3);
   expect([from.refused, from.notSent]).toEqual([1, 0]);
@@ -180,7 +180,7 @@ test("what the kernel has no room for is counted", () => {
   const calls = withSendmsg(() => -EAGAIN);
   Object.assign(libc, { send: () => -1 });
   try {
-    say(from.socket, numbered(5, 80));
+    sendAll(from.socket, numbered(5, 80));
     from.socket.flush();
   } finally {
     calls.restore();
@@ -192,7 +192,7 @@ test("what the kernel has no room for is counted", () => {
 });
 
 /** In the kernel's place: what it returns, negative for an errno. */
-function withSendmsg(answer: () => number): { readonly count: number; restore(): void } {
+function withSendmsg(result: () => number): { readonly count: number; restore(): void } {
   const { libc } = loop;
   const [sendmsg, errno] = [libc.sendmsg, loop.errno];
   const state = {
@@ -208,6 +208,6 @@ function withSendmsg(answer: () => number): { readonly count: number; restore():
       return -1;
     },
   });
-  Object.assign(loop, { errno: () => -answer() });
+  Object.assign(loop, { errno: () => -result() });
   return state;
 }

@@ -58,19 +58,19 @@ const WAITING_BYTES_MAX = 1_048_576;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 /** Whatever the host's default is (needs CAP_NET_ADMIN; without, the host's default holds). */
-export const setReceiveRoom = (loop: Loop, fd: number): void => {
+export const setReceiveBuffer = (loop: Loop, fd: number): void => {
   setOption(loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, WAITING_BYTES_MAX);
 };
 
 /** The same for what is sent. */
-export const setSendRoom = (loop: Loop, fd: number): void => {
+export const setSendBuffer = (loop: Loop, fd: number): void => {
   setOption(loop, fd, SOL_SOCKET, SO_SNDBUFFORCE, WAITING_BYTES_MAX);
 };
 
 export interface UdpPath {
   readonly to: { readonly address: string; readonly port: number };
   /** The other end may send many at once (UDP_GRO, udp(7)): they are received so. */
-  readonly isGathered?: boolean;
+  readonly usesGro?: boolean;
   /** Our own end; several sockets of ours may share it, as each hears only its peer. Undefined, or port 0: the kernel's choice. */
   readonly from?: { readonly address: string; readonly port: number } | undefined;
   /** `from` is somebody else's address (IP_TRANSPARENT, needs CAP_NET_ADMIN). */
@@ -90,16 +90,16 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   #firstBytes = 0;
   #lastBytes = 0;
   #isSegmenting = true;
-  readonly #isGathered: boolean;
+  readonly #usesGro: boolean;
   #isClosed = false;
 
   private constructor(
     loop: Loop,
     batch: DatagramBatch,
-    { fd, isGathered }: { readonly fd: number; readonly isGathered: boolean },
+    { fd, usesGro }: { readonly fd: number; readonly usesGro: boolean },
     events: DatagramEvents,
   ) {
-    this.#isGathered = isGathered;
+    this.#usesGro = usesGro;
     this.#loop = loop;
     this.#batch = batch;
     this.#fd = fd;
@@ -119,10 +119,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     const family = path.to.address.includes(":") ? AF_INET6 : AF_INET;
     const fd = libc.socket(family, SOCK_DGRAM | SOCK_FLAGS, 0);
     if (fd < 0) return errnoName(loop.errno());
-    setReceiveRoom(loop, fd);
-    setSendRoom(loop, fd);
-    const isGathered = path.isGathered === true && setOption(loop, fd, SOL_UDP, UDP_GRO, 1) === 0;
-    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, isGathered }, events);
+    setReceiveBuffer(loop, fd);
+    setSendBuffer(loop, fd);
+    const usesGro = path.usesGro === true && setOption(loop, fd, SOL_UDP, UDP_GRO, 1) === 0;
+    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, usesGro }, events);
     const reason = errnoName(loop.errno());
     libc.close(fd);
     return reason;
@@ -132,8 +132,8 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     const { libc, arena } = this.#loop;
     for (let reads = 0; reads < READS_MAX; ) {
       if (this.#isClosed) return;
-      const count = this.#isGathered
-        ? this.#receiveGathered()
+      const count = this.#usesGro
+        ? this.#receiveCoalesced()
         : libc.recv(this.#fd, this.#loop.at(RECEIVE_AT), RECEIVE_BYTES, 0);
       if (count < 0) {
         if (this.#loop.errno() === EAGAIN) return;
@@ -141,14 +141,14 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
         this.#events.onRefused();
         continue;
       }
-      reads += this.#show(RECEIVE_AT + count, this.#isGathered ? this.#segmentOf(count) : count);
+      reads += this.#deliver(RECEIVE_AT + count, this.#usesGro ? this.#segmentOf(count) : count);
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
   }
 
   /** Shows what came as datagrams of `segment` bytes, the last perhaps shorter. Returns how many they are. */
-  #show(end: number, segment: number): number {
+  #deliver(end: number, segment: number): number {
     const { bytes } = this.#loop.arena;
     let at = RECEIVE_AT;
     let count = 0;
@@ -162,7 +162,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     return count;
   }
 
-  #receiveGathered(): number {
+  #receiveCoalesced(): number {
     this.#writeMessage(1);
     const { words } = this.#loop.arena;
     words[VECTORS_AT >> 2] = this.#loop.at(RECEIVE_AT);
@@ -175,8 +175,8 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   /** Of what #receiveGathered() brought: the kernel says so only where it is several. */
   #segmentOf(count: number): number {
     const { words } = this.#loop.arena;
-    const isTold = words[LEVEL_AT >> 2] === SOL_UDP && words[TYPE_AT >> 2] === UDP_GRO;
-    return isTold ? (words[DATA_AT >> 2] as number) : count;
+    const hasSegmentSize = words[LEVEL_AT >> 2] === SOL_UDP && words[TYPE_AT >> 2] === UDP_GRO;
+    return hasSegmentSize ? (words[DATA_AT >> 2] as number) : count;
   }
 
   /** Pointers and sizes are 64 bits; the arena lies below 4 GB. */
@@ -196,10 +196,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
       this.flush();
       return this.#sendNow(bytes, start, end);
     }
-    if (!this.#goesWith(length)) this.flush();
-    if (!this.#batch.hasRoom(length)) this.#batch.run();
+    if (!this.#fitsBatch(length)) this.flush();
+    if (!this.#batch.hasCapacity(length)) this.#batch.run();
     if (this.#queued.length === 0) {
-      this.#batch.list(this);
+      this.#batch.register(this);
       this.#firstBytes = length;
     }
     this.#queued.push(this.#batch.put(bytes, start, end));
@@ -207,7 +207,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     return true;
   }
 
-  #goesWith(length: number): boolean {
+  #fitsBatch(length: number): boolean {
     const queued = this.#queued.length;
     const isAsLong = this.#lastBytes === this.#firstBytes && length <= this.#firstBytes;
     return queued === 0 || (isAsLong && queued < SEGMENTS_MAX);

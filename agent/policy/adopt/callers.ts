@@ -9,7 +9,7 @@ export interface Owner {
   readonly container?: string | undefined;
 }
 
-export interface Found extends Caller {
+export interface ObservedCaller extends Caller {
   /** The user or container that called. */
   readonly by?: Owner & { readonly host: string };
 }
@@ -50,12 +50,12 @@ export class Callers {
   }
 
   /** Returns a function that gives the callers of a port of this host. */
-  of(seen: Observation): (port: Port) => readonly Found[] {
+  of(seen: Observation): (port: Port) => readonly ObservedCaller[] {
     const own = new Set(seen.addresses);
     const containers = new Set(seen.containers?.map(({ address }) => address));
     const homeOf = ({ from }: { readonly from: string }): Observation | undefined =>
       isLoopback(from) || containers.has(from) ? seen : this.#owners.get(from);
-    const found = new Map<string, readonly Found[]>();
+    const found = new Map<string, readonly ObservedCaller[]>();
     for (const [key, calls] of Map.groupBy(seen.received, keyOf)) {
       const callers = [...Map.groupBy(calls, homeOf)].flatMap(([home, from]) => {
         const opened = ((home && this.#opened.get(home)?.get(key)) ?? []).filter(
@@ -75,7 +75,7 @@ function callersFrom(
   received: Observation["received"],
   opened: Observation["opened"],
   containers: ReadonlySet<string>,
-): readonly Found[] {
+): readonly ObservedCaller[] {
   if (home === undefined)
     return received.map(({ from, count }) => ({
       ...{ address: from, count },

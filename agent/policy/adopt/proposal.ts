@@ -2,7 +2,7 @@
 import type { Listener, Observation } from "../../api/operator/observation.ts";
 import type {
   Caller,
-  LeftAlone,
+  Excluded,
   Proposal,
   ProposedPort,
   ProposedWorkload,
@@ -10,9 +10,9 @@ import type {
 import {
   accountOf,
   Callers,
-  type Found,
   isLoopback,
   labelOf,
+  type ObservedCaller,
   type Owner,
   processOf,
   rangeOf,
@@ -22,22 +22,22 @@ import { protocolOf } from "./protocols.ts";
 /** Callers of one port that are admitted by their addresses. With more, or with one from the internet, the port is open to all. */
 const ADDRESSES_MAX = 16;
 /** The agent, the server, and the process that keeps the agent's ports. */
-const OF_THE_MESH = /^(meshctl|nft)$/;
+const MESH_PROGRAMS = /^(meshctl|nft)$/;
 /** These belong to the host and not to an app. */
-const OF_THE_HOST =
+const HOST_PROGRAMS =
   /^(sshd|systemd|\(systemd\)|systemd-.*|chronyd|ntpd|ntpsec|timesyncd|dhclient|dhcpcd|avahi-daemon|rpcbind|rpc\..*|NetworkManager|cupsd|dockerd|containerd|init)$/;
 /** An operator needs these to log in and to repair a host. Cluster managers fence a host after a short failure. */
-const LIFELINES =
+const CRITICAL_PROGRAMS =
   /^(openvpn|tailscaled|charon.*|salt-.*|slapd|krb5kdc|named|unbound|dnsmasq|corosync|keepalived|pacemaker.*)$/;
 
 /** A listener with its callers. */
 interface Port {
   readonly listener: Listener;
-  readonly callers: readonly Found[];
+  readonly callers: readonly ObservedCaller[];
 }
 
 /** A user or a container on one host. */
-interface OwnerThere {
+interface HostOwner {
   readonly host: string;
   readonly by: Owner;
   /** None: it only calls others. */
@@ -49,20 +49,20 @@ export function propose(
   observations: readonly Observation[],
   reserved: readonly string[] = [],
 ): Proposal {
-  const leftAlone: LeftAlone[] = [];
+  const leftAlone: Excluded[] = [];
   const callers = new Callers(observations);
-  const served = new Served();
+  const served = new ServedPorts();
   for (const seen of observations) {
     const callersOf = callers.of(seen);
     for (const listener of inOrder(seen)) {
-      if (OF_THE_MESH.test(listener.program) && listener.container === undefined) continue;
+      if (MESH_PROGRAMS.test(listener.program) && listener.container === undefined) continue;
       const port = { listener, callers: callersOf(listener) };
-      const why = whyLeftAlone(port) ?? served.whyNot(seen.host, listener);
+      const why = exclusionReason(port) ?? served.conflictOf(seen.host, listener);
       if (why === undefined) served.add(seen.host, port);
       else leftAlone.push({ host: seen.host, what: nameOf(listener), why });
     }
   }
-  return { workloads: together(served.all, reserved), leftAlone };
+  return { workloads: groupIntoWorkloads(served.all, reserved), leftAlone };
 }
 
 /** Of two programs with one port number, the one at the host's first address is proposed: names of the mesh lead there. */
@@ -75,31 +75,31 @@ function inOrder({ listeners, addresses: [first] }: Observation): readonly Liste
   );
 }
 
-class Served {
-  readonly #owners = new Map<string, OwnerThere>();
+class ServedPorts {
+  readonly #owners = new Map<string, HostOwner>();
   /** Host, protocol and port -> its owner. */
   readonly #ports = new Map<string, Owner>();
 
-  get all(): readonly OwnerThere[] {
+  get all(): readonly HostOwner[] {
     return [...this.#owners.values()];
   }
 
   /** A Workload has its port at all addresses where no other program listens. */
-  whyNot(host: string, { protocol, port }: Listener): string | undefined {
+  conflictOf(host: string, { protocol, port }: Listener): string | undefined {
     const other = this.#ports.get(`${host} ${protocol} ${port}`);
     return other && `${accountOf(other)} has the same port at another address`;
   }
 
   add(host: string, port: Port): void {
     const { listener, callers } = port;
-    for (const { by } of callers) if (by !== undefined) this.#note(by.host, by);
-    const { services } = this.#note(host, listener);
+    for (const { by } of callers) if (by !== undefined) this.#ownerFor(by.host, by);
+    const { services } = this.#ownerFor(host, listener);
     const name = serviceOf(listener);
     services.set(name, [...(services.get(name) ?? []), port]);
     this.#ports.set(`${host} ${listener.protocol} ${listener.port}`, listener);
   }
 
-  #note(host: string, by: Owner): OwnerThere {
+  #ownerFor(host: string, by: Owner): HostOwner {
     const key = `${host} ${JSON.stringify(processOf(by))}`;
     const known = this.#owners.get(key) ?? { host, by, services: new Map() };
     this.#owners.set(key, known);
@@ -122,25 +122,26 @@ const originOf = (listener: Listener): string =>
     ? `unit ${listener.unit}`
     : programOf(listener);
 
-function whyLeftAlone({ listener, callers }: Port): string | undefined {
+function exclusionReason({ listener, callers }: Port): string | undefined {
   const { program, addresses, isDeclared, container } = listener;
   if (isDeclared === true) return "a Workload names it already";
   if (container === undefined) {
     if (program === "") return "the kernel serves it, or its program is unknown";
     if (program === "docker-proxy") return "no call from another host reached its container";
-    if (OF_THE_HOST.test(program)) return "it belongs to the host";
-    if (LIFELINES.test(program)) return "logins or repairs may depend on it: declare it by hand";
+    if (HOST_PROGRAMS.test(program)) return "it belongs to the host";
+    if (CRITICAL_PROGRAMS.test(program))
+      return "logins or repairs may depend on it: declare it by hand";
   }
   if (addresses.every(isLoopback)) return "only this host's own programs reach it";
   return callers.length === 0 ? "nothing called it" : undefined;
 }
 
 /** One Workload for each owner, on all hosts where that owner serves the same ports. */
-function together(
-  served: readonly OwnerThere[],
+function groupIntoWorkloads(
+  served: readonly HostOwner[],
   reserved: readonly string[],
 ): readonly ProposedWorkload[] {
-  const shapeOf = ({ by, services }: OwnerThere): string =>
+  const shapeOf = ({ by, services }: HostOwner): string =>
     JSON.stringify([processOf(by), [...services].map(([name, all]) => [name, keysOf(all)]).sort()]);
   const holders = new Map(reserved.map((name) => [name, ""]));
   /** Two owners' programs of one name are not one service. */
@@ -184,10 +185,11 @@ function together(
 const keyOf = ({ listener }: Port): string => `${listener.protocol} ${listener.port}`;
 const keysOf = (ports: readonly Port[]): readonly string[] => ports.map(keyOf).sort();
 
-function freeName(taken: Set<string>, account: string, host: string): string {
+function freeName(usedNames: Set<string>, account: string, host: string): string {
   const withHost = labelOf(`${account}-${host}`);
-  const name = [account, withHost].find((one) => !taken.has(one)) ?? `${withHost}-${taken.size}`;
-  taken.add(name);
+  const name =
+    [account, withHost].find((one) => !usedNames.has(one)) ?? `${withHost}-${usedNames.size}`;
+  usedNames.add(name);
   return name;
 }
 

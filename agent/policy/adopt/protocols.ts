@@ -10,7 +10,7 @@ const OPAQUE_PORTS = new Set([
   ...[5433, 5671, 5672, 5900, 6379, 6380, 6432, 8883, 9042, 9092, 11_211, 27_017, 33_060],
 ]);
 
-const WORDS: Readonly<Record<Opening, string>> = {
+const OPENING_NAMES: Readonly<Record<Opening, string>> = {
   http: "HTTP/1",
   http2: "HTTP/2",
   tls: "TLS",
@@ -19,7 +19,7 @@ const WORDS: Readonly<Record<Opening, string>> = {
 };
 
 /** By the openings that were seen, in the order of OPENINGS. All others are TCP. */
-const SAYS = new Map<string, ProposedPort["says"]>([
+const PROTOCOL_BY_OPENINGS = new Map<string, ProposedPort["says"]>([
   ["http", "HTTP"],
   ["http2", "HTTP2"],
   ["http,http2", undefined],
@@ -38,6 +38,9 @@ export function protocolOf(
     return OPAQUE_PORTS.has(port)
       ? { says: "TCP", why: "no first bytes were seen, and this port number is not used for HTTP" }
       : { says: undefined, why: "no first bytes were seen" };
-  const why = `connections began with ${kinds.map((one) => `${WORDS[one]} (${countOf(one)})`).join(", ")}`;
-  return { says: SAYS.has(kinds.join()) ? SAYS.get(kinds.join()) : "TCP", why };
+  const why = `connections began with ${kinds.map((one) => `${OPENING_NAMES[one]} (${countOf(one)})`).join(", ")}`;
+  return {
+    says: PROTOCOL_BY_OPENINGS.has(kinds.join()) ? PROTOCOL_BY_OPENINGS.get(kinds.join()) : "TCP",
+    why,
+  };
 }

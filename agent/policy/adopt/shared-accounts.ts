@@ -3,7 +3,7 @@
 import { readAuthorizationPolicy, titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 
-const USERS_SHOWN_MAX = 4;
+const USERS_LISTED_MAX = 4;
 
 export interface Grants {
   readonly host: string;
@@ -36,8 +36,8 @@ export class SharedAccounts {
     const users = [...new Set([...exact, ...matched.flatMap(([, some]) => [...some])])];
     if (users.length === 0) return undefined;
     const more =
-      users.length > USERS_SHOWN_MAX ? ` and ${users.length - USERS_SHOWN_MAX} more` : "";
-    return `${host} would get the account ${account}, which is used by ${users.slice(0, USERS_SHOWN_MAX).join(", ")}${more}`;
+      users.length > USERS_LISTED_MAX ? ` and ${users.length - USERS_LISTED_MAX} more` : "";
+    return `${host} would get the account ${account}, which is used by ${users.slice(0, USERS_LISTED_MAX).join(", ")}${more}`;
   }
 }
 

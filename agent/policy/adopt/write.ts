@@ -1,9 +1,9 @@
 // The proposal as a file for people: resources, and above each line what was seen.
 import type {
+  ObservationPeriod,
   Proposal,
   ProposedPort,
   ProposedWorkload,
-  Watch,
 } from "../../api/operator/proposal.ts";
 
 /** Quoted unless it is a plain word. */
@@ -16,7 +16,7 @@ const comment = (line: string): string => `# ${line.replaceAll(/[\p{C}\p{Zl}\p{Z
 
 export function writeProposal(
   { workloads, leftAlone }: Proposal,
-  observations: readonly Watch[],
+  observations: readonly ObservationPeriod[],
   warnings: readonly string[] = [],
 ): string {
   const head = [
@@ -42,8 +42,8 @@ function grantsOf(workloads: readonly ProposedWorkload[]): readonly string[] {
   for (const { hosts, account } of workloads)
     for (const host of hosts) accounts.set(host, (accounts.get(host) ?? new Set()).add(account));
   return [...accounts].map(
-    ([host, held]) =>
-      `meshctl grant add ${host} ${[...held].map((one) => `default/${one}`).join(" ")}`,
+    ([host, hostAccounts]) =>
+      `meshctl grant add ${host} ${[...hostAccounts].map((one) => `default/${one}`).join(" ")}`,
   );
 }
 

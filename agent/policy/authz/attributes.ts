@@ -12,7 +12,7 @@ export interface ReachedPort {
   readonly service?: string | undefined;
 }
 
-export interface Asked {
+export interface AuthzInput {
   readonly caller: Caller;
   readonly destination: ReachedPort;
   /** Undefined: an opaque connection. */

@@ -6,7 +6,7 @@ import { matchesPattern } from "./patterns.ts";
 
 const PAGE: Caller = { identity: "spiffe://lab/ns/default/sa/productpage", address: "10.0.0.1" };
 const CURL: Caller = { identity: "spiffe://lab/ns/shop/sa/curl", address: "10.0.0.2" };
-const STRANGER: Caller = { identity: undefined, address: "192.0.2.9" };
+const ANONYMOUS: Caller = { identity: undefined, address: "192.0.2.9" };
 const AT = { port: 9080, address: "10.0.0.5" };
 const GET: RequestView = {
   method: "GET",
@@ -30,25 +30,25 @@ const deny = (...rules: AuthorizationRule[]): Authorization => ({
   deny: [{ policy: "default/deny", rules }],
   allow: [],
 });
-const may = (policy: Authorization, caller: Caller, request = GET): boolean =>
+const allows = (policy: Authorization, caller: Caller, request = GET): boolean =>
   authorizeRequest(policy, caller, AT, request).allowed;
 
 describe("order", () => {
   test("no policy at all admits everybody", () => {
     const none: Authorization = { deny: [], allow: [] };
     expect(isOpen(none)).toBe(true);
-    expect(may(none, STRANGER)).toBe(true);
-    expect(authorizeConnection(none, STRANGER, AT)).toEqual({ allowed: true });
+    expect(allows(none, ANONYMOUS)).toBe(true);
+    expect(authorizeConnection(none, ANONYMOUS, AT)).toEqual({ allowed: true });
   });
 
   test("ALLOW without rules admits nobody, with one empty rule everybody", () => {
-    expect(may(allow(), PAGE)).toBe(false);
-    expect(may(allow(rule()), STRANGER)).toBe(true);
+    expect(allows(allow(), PAGE)).toBe(false);
+    expect(allows(allow(rule()), ANONYMOUS)).toBe(true);
   });
 
   test("DENY without rules denies nobody, with one empty rule everybody", () => {
-    expect(may(deny(), STRANGER)).toBe(true);
-    expect(may(deny(rule()), PAGE)).toBe(false);
+    expect(allows(deny(), ANONYMOUS)).toBe(true);
+    expect(allows(deny(rule()), PAGE)).toBe(false);
   });
 
   test("DENY goes before ALLOW, and is what the refusal names", () => {
@@ -100,49 +100,49 @@ describe("source", () => {
   const from = (source: AuthorizationRule["from"][number]) => allow(rule({ from: [source] }));
 
   test("principals are identities without spiffe://; a caller without one matches none, not even *", () => {
-    expect(may(from({ principals: ["lab/ns/default/sa/productpage"] }), PAGE)).toBe(true);
-    expect(may(from({ principals: ["lab/ns/default/*"] }), CURL)).toBe(false);
-    expect(may(from({ principals: ["*"] }), CURL)).toBe(true);
-    expect(may(from({ principals: ["*"] }), STRANGER)).toBe(false);
-    expect(may(from({ principals: ["*/sa/curl"] }), CURL)).toBe(true);
+    expect(allows(from({ principals: ["lab/ns/default/sa/productpage"] }), PAGE)).toBe(true);
+    expect(allows(from({ principals: ["lab/ns/default/*"] }), CURL)).toBe(false);
+    expect(allows(from({ principals: ["*"] }), CURL)).toBe(true);
+    expect(allows(from({ principals: ["*"] }), ANONYMOUS)).toBe(false);
+    expect(allows(from({ principals: ["*/sa/curl"] }), CURL)).toBe(true);
   });
 
   test("notPrincipals holds for a caller without identity", () => {
-    expect(may(from({ notPrincipals: ["*"] }), STRANGER)).toBe(true);
-    expect(may(from({ notPrincipals: ["*"] }), PAGE)).toBe(false);
+    expect(allows(from({ notPrincipals: ["*"] }), ANONYMOUS)).toBe(true);
+    expect(allows(from({ notPrincipals: ["*"] }), PAGE)).toBe(false);
   });
 
   test("namespaces come from the identity", () => {
-    expect(may(from({ namespaces: ["default", "x*"] }), PAGE)).toBe(true);
-    expect(may(from({ namespaces: ["default"] }), CURL)).toBe(false);
-    expect(may(from({ notNamespaces: ["shop"] }), CURL)).toBe(false);
-    expect(may(from({ namespaces: ["*"] }), STRANGER)).toBe(false);
+    expect(allows(from({ namespaces: ["default", "x*"] }), PAGE)).toBe(true);
+    expect(allows(from({ namespaces: ["default"] }), CURL)).toBe(false);
+    expect(allows(from({ notNamespaces: ["shop"] }), CURL)).toBe(false);
+    expect(allows(from({ namespaces: ["*"] }), ANONYMOUS)).toBe(false);
   });
 
   test("a * in a namespace stands for any text, wherever it is", () => {
     const all = ["def*lt", "*ef*", "d*a*t", "*default", "**", "default*"];
-    expect(all.map((one) => may(deny(rule({ from: [{ namespaces: [one] }] })), PAGE))).toEqual(
+    expect(all.map((one) => allows(deny(rule({ from: [{ namespaces: [one] }] })), PAGE))).toEqual(
       all.map(() => false),
     );
     const none = ["def*x", "*efx*", "x*", "", "a*t", "defaul", "d*ta"];
-    expect(none.map((one) => may(from({ notNamespaces: [one] }), PAGE))).toEqual(
+    expect(none.map((one) => allows(from({ notNamespaces: [one] }), PAGE))).toEqual(
       none.map(() => true),
     );
     const when = [{ key: { is: "source.namespace" }, values: ["d*lt"] }] as const;
-    expect(may(deny(rule({ when })), PAGE)).toBe(false);
+    expect(allows(deny(rule({ when })), PAGE)).toBe(false);
   });
 
   test("ipBlocks are where the connection comes from", () => {
-    expect(may(from({ ipBlocks: ["10.0.0.0/31"] }), PAGE)).toBe(true);
-    expect(may(from({ ipBlocks: ["10.0.0.0/31"] }), CURL)).toBe(false);
-    expect(may(from({ notIpBlocks: ["192.0.2.9"] }), STRANGER)).toBe(false);
-    expect(may(from({ ipBlocks: ["::/0"] }), PAGE)).toBe(false);
+    expect(allows(from({ ipBlocks: ["10.0.0.0/31"] }), PAGE)).toBe(true);
+    expect(allows(from({ ipBlocks: ["10.0.0.0/31"] }), CURL)).toBe(false);
+    expect(allows(from({ notIpBlocks: ["192.0.2.9"] }), ANONYMOUS)).toBe(false);
+    expect(allows(from({ ipBlocks: ["::/0"] }), PAGE)).toBe(false);
   });
 
   test("within one source all must hold, of several sources any", () => {
     const strict = { principals: ["*"], ipBlocks: ["192.0.2.0/24"] };
-    expect(may(from(strict), PAGE)).toBe(false);
-    expect(may(allow(rule({ from: [strict, { namespaces: ["default"] }] })), PAGE)).toBe(true);
+    expect(allows(from(strict), PAGE)).toBe(false);
+    expect(allows(allow(rule({ from: [strict, { namespaces: ["default"] }] })), PAGE)).toBe(true);
   });
 });
 
@@ -150,20 +150,20 @@ describe("operation", () => {
   const to = (operation: AuthorizationRule["to"][number]) => allow(rule({ to: [operation] }));
 
   test("methods, ports and paths; a path never sees the query", () => {
-    expect(may(to({ methods: ["GET"], ports: [9080], paths: ["/reviews/*"] }), PAGE)).toBe(true);
-    expect(may(to({ methods: ["get"] }), PAGE)).toBe(false);
-    expect(may(to({ ports: [80] }), PAGE)).toBe(false);
-    expect(may(to({ notPorts: [9080] }), PAGE)).toBe(false);
-    expect(may(to({ paths: ["*/admin"] }), PAGE)).toBe(false);
-    expect(may(to({ notPaths: ["/reviews/1"] }), PAGE)).toBe(false);
-    expect(may(to({ notMethods: ["DELETE"] }), PAGE)).toBe(true);
+    expect(allows(to({ methods: ["GET"], ports: [9080], paths: ["/reviews/*"] }), PAGE)).toBe(true);
+    expect(allows(to({ methods: ["get"] }), PAGE)).toBe(false);
+    expect(allows(to({ ports: [80] }), PAGE)).toBe(false);
+    expect(allows(to({ notPorts: [9080] }), PAGE)).toBe(false);
+    expect(allows(to({ paths: ["*/admin"] }), PAGE)).toBe(false);
+    expect(allows(to({ notPaths: ["/reviews/1"] }), PAGE)).toBe(false);
+    expect(allows(to({ notMethods: ["DELETE"] }), PAGE)).toBe(true);
   });
 
   test("hosts are compared without regard to case, their port included", () => {
-    expect(may(to({ hosts: ["reviews:9080"] }), PAGE)).toBe(true);
-    expect(may(to({ hosts: ["REVIEWS:*"] }), PAGE)).toBe(true);
-    expect(may(to({ hosts: ["reviews"] }), PAGE)).toBe(false);
-    expect(may(to({ notHosts: ["reviews*"] }), PAGE)).toBe(false);
+    expect(allows(to({ hosts: ["reviews:9080"] }), PAGE)).toBe(true);
+    expect(allows(to({ hosts: ["REVIEWS:*"] }), PAGE)).toBe(true);
+    expect(allows(to({ hosts: ["reviews"] }), PAGE)).toBe(false);
+    expect(allows(to({ notHosts: ["reviews*"] }), PAGE)).toBe(false);
   });
 });
 
@@ -172,10 +172,10 @@ describe("when", () => {
   const team = { is: "header", name: "x-team" } as const;
 
   test("every condition must hold", () => {
-    expect(may(when({ key: team, values: ["blue", "red"] }), PAGE)).toBe(true);
-    expect(may(when({ key: team, values: ["red"] }), PAGE)).toBe(false);
+    expect(allows(when({ key: team, values: ["blue", "red"] }), PAGE)).toBe(true);
+    expect(allows(when({ key: team, values: ["red"] }), PAGE)).toBe(false);
     expect(
-      may(
+      allows(
         when(
           { key: team, values: ["blue"] },
           { key: { is: "source.namespace" }, values: ["shop"] },
@@ -187,26 +187,28 @@ describe("when", () => {
 
   test("an absent header has no value: values fail, notValues hold", () => {
     const absent = { is: "header", name: "x-absent" } as const;
-    expect(may(when({ key: absent, values: ["*"] }), PAGE)).toBe(false);
-    expect(may(when({ key: absent, notValues: ["*"] }), PAGE)).toBe(true);
+    expect(allows(when({ key: absent, values: ["*"] }), PAGE)).toBe(false);
+    expect(allows(when({ key: absent, notValues: ["*"] }), PAGE)).toBe(true);
   });
 
   test("* asks only that a header is there: it may be empty", () => {
     const debug = { is: "header", name: "x-debug" } as const;
     const empty = { ...GET, header: () => "" };
-    expect(may(deny(rule({ when: [{ key: debug, values: ["*"] }] })), PAGE, empty)).toBe(false);
-    expect(may(when({ key: debug, notValues: ["*"] }), PAGE, empty)).toBe(false);
-    expect(may(when({ key: debug, values: ["a*", "*a"] }), PAGE, empty)).toBe(false);
+    expect(allows(deny(rule({ when: [{ key: debug, values: ["*"] }] })), PAGE, empty)).toBe(false);
+    expect(allows(when({ key: debug, notValues: ["*"] }), PAGE, empty)).toBe(false);
+    expect(allows(when({ key: debug, values: ["a*", "*a"] }), PAGE, empty)).toBe(false);
   });
 
   test("source.ip takes blocks, the rest patterns", () => {
-    expect(may(when({ key: { is: "source.ip" }, values: ["10.0.0.0/24"] }), PAGE)).toBe(true);
-    expect(may(when({ key: { is: "source.ip" }, notValues: ["10.0.0.0/24"] }), PAGE)).toBe(false);
-    expect(may(when({ key: { is: "source.principal" }, values: ["*/productpage"] }), PAGE)).toBe(
+    expect(allows(when({ key: { is: "source.ip" }, values: ["10.0.0.0/24"] }), PAGE)).toBe(true);
+    expect(allows(when({ key: { is: "source.ip" }, notValues: ["10.0.0.0/24"] }), PAGE)).toBe(
+      false,
+    );
+    expect(allows(when({ key: { is: "source.principal" }, values: ["*/productpage"] }), PAGE)).toBe(
       true,
     );
-    expect(may(when({ key: { is: "destination.port" }, values: ["9080"] }), PAGE)).toBe(true);
-    expect(may(when({ key: { is: "destination.port" }, notValues: ["90*"] }), PAGE)).toBe(false);
+    expect(allows(when({ key: { is: "destination.port" }, values: ["9080"] }), PAGE)).toBe(true);
+    expect(allows(when({ key: { is: "destination.port" }, notValues: ["90*"] }), PAGE)).toBe(false);
   });
 });
 

@@ -5,12 +5,12 @@
 import type {
   Authorization,
   AuthorizationRules,
+  ExtAuthzRules,
   OperationMatch,
-  OutsideRules,
 } from "../authorization-rules.ts";
-import { reaches } from "../listener-clients.ts";
+import { isInScope } from "../policy-scope.ts";
 import type { Caller, RequestView } from "../request-view.ts";
-import type { Asked, ReachedPort } from "./attributes.ts";
+import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { type Action, isAnyOperation, ruleMiss } from "./clauses.ts";
 
 export type Verdict =
@@ -22,32 +22,35 @@ export type Verdict =
 const OPEN: Verdict = { allowed: true };
 
 /** No policy applies: everything is allowed, nothing needs to be asked. */
-export const isOpen = ({ deny, allow, outside }: Authorization): boolean =>
-  deny.length === 0 && allow.length === 0 && outside === undefined;
+export const isOpen = ({ deny, allow, outside: extAuthz }: Authorization): boolean =>
+  deny.length === 0 && allow.length === 0 && extAuthz === undefined;
 
 /** Whether that authority is to be asked about it. */
-export const isAskedAbout = ({ policies }: OutsideRules, asked: Asked): boolean =>
-  policies.some((policy) => isFor(policy, asked) && holds(policy, asked, "deny"));
+export const needsExtAuthz = ({ policies }: ExtAuthzRules, input: AuthzInput): boolean =>
+  policies.some((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"));
 
 /** Some policy decides nothing, and what it says is wanted all the same. */
-export const isWatched = ({ audit, dryRun }: Authorization): boolean =>
+export const hasAuditOrDryRun = ({ audit, dryRun }: Authorization): boolean =>
   audit !== undefined || dryRun !== undefined;
 
-export const isAllowed = (authorization: Authorization, asked: Asked): boolean =>
-  decide(authorization, asked).allowed;
+export const isAllowed = (authorization: Authorization, input: AuthzInput): boolean =>
+  decide(authorization, input).allowed;
 
 /** Names of the AUDIT policies that match. As for DENY, rules are matched without their HTTP parts on an opaque connection. */
-export const auditsOf = ({ audit = [] }: Authorization, asked: Asked): string[] =>
+export const auditsOf = ({ audit = [] }: Authorization, input: AuthzInput): string[] =>
   audit
-    .filter((policy) => isFor(policy, asked) && holds(policy, asked, "deny"))
+    .filter((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"))
     .map(({ policy }) => policy);
 
 /** What the dry runs would change: the verdict if they were enforced, where it is another than the one that holds. */
-export function dryRunVerdict(authorization: Authorization, asked: Asked): Verdict | undefined {
-  const { dryRun, outside } = authorization;
+export function dryRunVerdict(
+  authorization: Authorization,
+  input: AuthzInput,
+): Verdict | undefined {
+  const { dryRun, outside: extAuthz } = authorization;
   if (dryRun === undefined) return undefined;
-  const verdict = decide(outside === undefined ? dryRun : { ...dryRun, outside }, asked);
-  return verdict.allowed === isAllowed(authorization, asked) ? undefined : verdict;
+  const verdict = decide(extAuthz === undefined ? dryRun : { ...dryRun, outside: extAuthz }, input);
+  return verdict.allowed === isAllowed(authorization, input) ? undefined : verdict;
 }
 
 export function authorizeRequest(
@@ -74,63 +77,65 @@ export function authorizeConnection(
 }
 
 /** Some rule hangs on the ClientHello: a connection that has none that can be read must not pass for one that names nobody. */
-export const asksServerName = ({ deny, allow }: Authorization): boolean =>
+export const needsServerName = ({ deny, allow }: Authorization): boolean =>
   [...deny, ...allow].some(({ rules }) =>
     rules.some(({ when }) => when.some(({ key }) => key.is === "connection.sni")),
   );
 
-function decide(authorization: Authorization, asked: Asked): Verdict {
-  const { deny, allow, outside } = authorization;
-  if (outside !== undefined && asked.request === undefined) {
-    const unasked = outside.find((rules) => isAskedAbout(rules, asked));
-    if (unasked !== undefined) return refusedUnasked(unasked);
+function decide(authorization: Authorization, input: AuthzInput): Verdict {
+  const { deny, allow, outside: extAuthz } = authorization;
+  if (extAuthz !== undefined && input.request === undefined) {
+    const unchecked = extAuthz.find((rules) => needsExtAuthz(rules, input));
+    if (unchecked !== undefined) return deniedWithoutExtAuthz(unchecked);
   }
   for (const policy of deny)
-    if (isFor(policy, asked) && holds(policy, asked, "deny"))
+    if (appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"))
       return { allowed: false, policy: policy.policy, reason: `denied by ${policy.policy}` };
-  let isGuarded = false;
+  let hasAllowPolicy = false;
   for (const policy of allow) {
-    if (!isFor(policy, asked)) continue;
-    if (holds(policy, asked, "allow")) return { allowed: true, policy: policy.policy };
-    isGuarded = true;
+    if (!appliesTo(policy, input)) continue;
+    if (anyRuleMatches(policy, input, "allow")) return { allowed: true, policy: policy.policy };
+    hasAllowPolicy = true;
   }
-  if (!isGuarded) return OPEN;
-  const guarding = allow.filter((policy) => isFor(policy, asked));
-  const names = guarding.map((policy) => policy.policy).join(", ");
+  if (!hasAllowPolicy) return OPEN;
+  const applicable = allow.filter((policy) => appliesTo(policy, input));
+  const names = applicable.map((policy) => policy.policy).join(", ");
   return { allowed: false, policy: names, reason: `not allowed by ${names}` };
 }
 
-const isFor = (policy: AuthorizationRules, { destination, request, serverName }: Asked): boolean =>
-  reaches(policy, destination, request?.authority ?? serverName);
+const appliesTo = (
+  policy: AuthorizationRules,
+  { destination, request, serverName }: AuthzInput,
+): boolean => isInScope(policy, destination, request?.authority ?? serverName);
 
 /** The policies that hold for such calls, whatever their rules say. */
-export function authorizationFor(authorization: Authorization, asked: Asked): Authorization {
-  const { deny, allow, outside, audit, dryRun } = authorization;
+export function authorizationFor(authorization: Authorization, input: AuthzInput): Authorization {
+  const { deny, allow, outside: extAuthz, audit, dryRun } = authorization;
   const some = (policies: readonly AuthorizationRules[]): readonly AuthorizationRules[] =>
-    policies.filter((policy) => isFor(policy, asked));
+    policies.filter((policy) => appliesTo(policy, input));
   return {
     deny: some(deny),
     allow: some(allow),
-    outside: outside?.map((one) => ({ ...one, policies: some(one.policies) })),
+    outside: extAuthz?.map((one) => ({ ...one, policies: some(one.policies) })),
     audit: audit && some(audit),
-    dryRun: dryRun && authorizationFor(dryRun, asked),
+    dryRun: dryRun && authorizationFor(dryRun, input),
   };
 }
 
 /** Only requests of HTTP wait for an answer, so what cannot be asked about is refused. */
-function refusedUnasked({ authority, policies }: OutsideRules): Verdict {
+function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
   const policy = policies.map((one) => one.policy).join(", ");
-  const reason = `${authority.name} is asked about HTTP alone, and this is none`;
+  const reason = `${provider.name} is asked about HTTP alone, and this is none`;
   return { allowed: false, policy, reason };
 }
 
-function holds({ rules }: AuthorizationRules, asked: Asked, action: Action): boolean {
-  for (const rule of rules) if (ruleMiss(rule, asked, action) === undefined) return true;
+function anyRuleMatches({ rules }: AuthorizationRules, input: AuthzInput, action: Action): boolean {
+  for (const rule of rules) if (ruleMiss(rule, input, action) === undefined) return true;
   return false;
 }
 
 /** For limits: whether the request is one of these operations. Undefined: a datagram, of which only ports are known. */
-export const isOneOf = (
+export const matchesOperations = (
   operations: readonly OperationMatch[],
   caller: Caller,
   destination: ReachedPort,

@@ -14,7 +14,7 @@ import type { InboundPort } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { comparedHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
-import type { Asked, ReachedPort } from "./attributes.ts";
+import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
 import {
@@ -48,46 +48,46 @@ export type RulePart = "http" | "from" | "to" | "when";
 /** The part of the rule that fails first; undefined: it holds. */
 export function ruleMiss(
   rule: AuthorizationRule,
-  asked: Asked,
+  input: AuthzInput,
   action: Action,
 ): RulePart | undefined {
   const { from, to, when } = rule;
-  if (action === "allow" && asked.request === undefined && asksHttp(rule)) return "http";
-  if (from.length > 0 && !isAnySource(from, asked)) return "from";
-  if (to.length > 0 && !isAnyOperation(to, asked)) return "to";
-  for (const condition of when) if (conditionMiss(condition, asked) !== undefined) return "when";
+  if (action === "allow" && input.request === undefined && needsHttp(rule)) return "http";
+  if (from.length > 0 && !isAnySource(from, input)) return "from";
+  if (to.length > 0 && !isAnyOperation(to, input)) return "to";
+  for (const condition of when) if (conditionMiss(condition, input) !== undefined) return "when";
   return undefined;
 }
 
 /** Istio drops a whole ALLOW rule for TCP as soon as any part of it is about HTTP. */
-const asksHttp = (rule: AuthorizationRule): boolean =>
-  asksUser(rule) ||
+const needsHttp = (rule: AuthorizationRule): boolean =>
+  needsUser(rule) ||
   rule.to.some(
     (o) => o.hosts ?? o.notHosts ?? o.methods ?? o.notMethods ?? o.paths ?? o.notPaths,
   ) ||
   rule.when.some(({ key }) => key.is === "header");
 
 /** Whether the rule hangs on a token. */
-export const asksUser = ({ from, when }: AuthorizationRule): boolean =>
+export const needsUser = ({ from, when }: AuthorizationRule): boolean =>
   from.some(({ requestPrincipals, notRequestPrincipals }) =>
     Boolean(requestPrincipals ?? notRequestPrincipals),
   ) || when.some(({ key }) => key.is === "claim" || key.is === "request.auth.principal");
 
-function isAnySource(from: readonly SourceMatch[], asked: Asked): boolean {
-  for (const source of from) if (sourceMiss(source, asked) === undefined) return true;
+function isAnySource(from: readonly SourceMatch[], input: AuthzInput): boolean {
+  for (const source of from) if (sourceMiss(source, input) === undefined) return true;
   return false;
 }
 
-export function isAnyOperation(to: readonly OperationMatch[], asked: Asked): boolean {
-  for (const operation of to) if (operationMiss(operation, asked) === undefined) return true;
+export function isAnyOperation(to: readonly OperationMatch[], input: AuthzInput): boolean {
+  for (const operation of to) if (operationMiss(operation, input) === undefined) return true;
   return false;
 }
 
-export const sourceMiss = (source: SourceMatch, asked: Asked): SourceClause | undefined =>
-  nameMiss(source, asked.caller) ??
-  accountMiss(source, asked.caller) ??
-  addressMiss(source, asked) ??
-  (asked.request === undefined ? undefined : userMiss(source, asked.request));
+export const sourceMiss = (source: SourceMatch, input: AuthzInput): SourceClause | undefined =>
+  nameMiss(source, input.caller) ??
+  accountMiss(source, input.caller) ??
+  addressMiss(source, input) ??
+  (input.request === undefined ? undefined : userMiss(source, input.request));
 
 /** Of an opaque connection nothing is asked: it has no token. */
 function userMiss(
@@ -106,12 +106,12 @@ function nameMiss(source: SourceMatch, { identity }: Caller): SourceClause | und
   if (principals !== undefined || notPrincipals !== undefined) {
     const principal = principalOf(identity);
     if (!isAnyOf(principals, principal)) return "principals";
-    if (isOneOfThese(notPrincipals, principal)) return "notPrincipals";
+    if (isExcludedBy(notPrincipals, principal)) return "notPrincipals";
   }
   if (namespaces !== undefined || notNamespaces !== undefined) {
     const namespace = namespaceOf(identity);
     if (!isAnyOf(namespaces, namespace, matchesAnywhere)) return "namespaces";
-    if (isOneOfThese(notNamespaces, namespace, matchesAnywhere)) return "notNamespaces";
+    if (isExcludedBy(notNamespaces, namespace, matchesAnywhere)) return "notNamespaces";
   }
   return undefined;
 }
@@ -121,22 +121,22 @@ function accountMiss(source: SourceMatch, { identity }: Caller): SourceClause | 
   if (serviceAccounts !== undefined || notServiceAccounts !== undefined) {
     const account = accountOf(identity);
     if (!isAnyOf(serviceAccounts, account, matchesExactly)) return "serviceAccounts";
-    if (isOneOfThese(notServiceAccounts, account, matchesExactly)) return "notServiceAccounts";
+    if (isExcludedBy(notServiceAccounts, account, matchesExactly)) return "notServiceAccounts";
   }
   if (trustDomains !== undefined || notTrustDomains !== undefined) {
     const trustDomain = trustDomainOf(identity);
     if (!isAnyOf(trustDomains, trustDomain)) return "trustDomains";
-    if (isOneOfThese(notTrustDomains, trustDomain)) return "notTrustDomains";
+    if (isExcludedBy(notTrustDomains, trustDomain)) return "notTrustDomains";
   }
   return undefined;
 }
 
-function addressMiss(source: SourceMatch, asked: Asked): SourceClause | undefined {
+function addressMiss(source: SourceMatch, input: AuthzInput): SourceClause | undefined {
   const { ipBlocks, notIpBlocks, remoteIpBlocks, notRemoteIpBlocks } = source;
-  if (isOutside(ipBlocks, asked.caller.address)) return "ipBlocks";
-  if (isInside(notIpBlocks, asked.caller.address)) return "notIpBlocks";
+  if (isOutside(ipBlocks, input.caller.address)) return "ipBlocks";
+  if (isInside(notIpBlocks, input.caller.address)) return "notIpBlocks";
   if (remoteIpBlocks === undefined && notRemoteIpBlocks === undefined) return undefined;
-  const address = clientAddress(asked);
+  const address = clientAddress(input);
   if (isOutside(remoteIpBlocks, address)) return "remoteIpBlocks";
   return isInside(notRemoteIpBlocks, address) ? "notRemoteIpBlocks" : undefined;
 }
@@ -144,18 +144,18 @@ function addressMiss(source: SourceMatch, asked: Asked): SourceClause | undefine
 /** Of an opaque connection only ports are looked at. */
 export function operationMiss(
   operation: OperationMatch,
-  { destination, request }: Asked,
+  { destination, request }: AuthzInput,
 ): OperationClause | undefined {
   const { ports, notPorts, methods, notMethods, paths, notPaths } = operation;
   if (ports !== undefined && !ports.includes(destination.port)) return "ports";
   if (notPorts?.includes(destination.port)) return "notPorts";
   if (request === undefined) return undefined;
   if (!isAnyOf(methods, request.method)) return "methods";
-  if (isOneOfThese(notMethods, request.method)) return "notMethods";
+  if (isExcludedBy(notMethods, request.method)) return "notMethods";
   if (paths !== undefined || notPaths !== undefined) {
     const path = barePath(request.path);
     if (!isAnyOf(paths, path, matchesPath)) return "paths";
-    if (isOneOfThese(notPaths, path, matchesPath)) return "notPaths";
+    if (isExcludedBy(notPaths, path, matchesPath)) return "notPaths";
   }
   return hostMiss(operation, request);
 }
@@ -176,16 +176,16 @@ function hostMiss(
 /** A condition about HTTP says nothing about an opaque connection. */
 export function conditionMiss(
   { key, values, notValues }: ConditionMatch,
-  asked: Asked,
+  input: AuthzInput,
 ): ConditionClause | undefined {
   if (key.is === "claim" || key.is === "request.auth.principal") {
-    if (asked.request === undefined) return undefined;
-    const { user } = asked.request;
-    if (values !== undefined && !isOfThese(key, values, user)) return "values";
-    return notValues !== undefined && isOfThese(key, notValues, user) ? "notValues" : undefined;
+    if (input.request === undefined) return undefined;
+    const { user } = input.request;
+    if (values !== undefined && !userMatches(key, values, user)) return "values";
+    return notValues !== undefined && userMatches(key, notValues, user) ? "notValues" : undefined;
   }
-  if (key.is === "header" && asked.request === undefined) return undefined;
-  const value = askedValue(key, asked);
+  if (key.is === "header" && input.request === undefined) return undefined;
+  const value = conditionValue(key, input);
   switch (key.is) {
     case "source.ip":
     case "remote.ip":
@@ -202,7 +202,7 @@ export function conditionMiss(
   }
 }
 
-function isOfThese(
+function userMatches(
   key: ConditionMatch["key"],
   patterns: Patterns,
   user: EndUser | undefined,
@@ -215,8 +215,8 @@ function isOfThese(
 }
 
 /** What a condition looks at, of a claim as JSON; undefined: there is no such thing. */
-export function askedValue(key: ConditionMatch["key"], asked: Asked): string | undefined {
-  const { caller, destination, request, serverName } = asked;
+export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): string | undefined {
+  const { caller, destination, request, serverName } = input;
   switch (key.is) {
     case "header":
       return key.name === AUTHORITY
@@ -225,7 +225,7 @@ export function askedValue(key: ConditionMatch["key"], asked: Asked): string | u
     case "source.ip":
       return caller.address;
     case "remote.ip":
-      return clientAddress(asked);
+      return clientAddress(input);
     case "source.principal":
       return principalOf(caller.identity);
     case "source.namespace":
@@ -268,7 +268,7 @@ function valueMiss(
   matches: Matcher = matchesPattern,
 ): ConditionClause | undefined {
   if (!isAnyOf(values, value, matches)) return "values";
-  return isOneOfThese(notValues, value, matches) ? "notValues" : undefined;
+  return isExcludedBy(notValues, value, matches) ? "notValues" : undefined;
 }
 
 /** Without a list everything matches. An absent value matches no pattern, not even `*`. */
@@ -278,7 +278,7 @@ const isAnyOf = (
   matches: Matcher = matchesPattern,
 ): boolean => wanted === undefined || (value !== undefined && matchesAny(wanted, value, matches));
 
-const isOneOfThese = (
+const isExcludedBy = (
   unwanted: Patterns | undefined,
   value: string | undefined,
   matches: Matcher = matchesPattern,

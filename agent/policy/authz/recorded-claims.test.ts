@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { compiled } from "../../../test/support/policy/policy-calls.ts";
-import { claimsToKeep, userIn } from "./recorded-claims.ts";
+import { claimsToRecord, userIn } from "./recorded-claims.ts";
 
 const claims = {
   iss: "https://a",
@@ -15,7 +15,7 @@ test("what policies ask of a user is kept, and says the same when it is read", (
     key: `request.auth.claims[${name}]`,
     values: ["*"],
   }));
-  const kept = claimsToKeep(compiled({ "default/a": { rules: [{ when }] } }), { claims });
+  const kept = claimsToRecord(compiled({ "default/a": { rules: [{ when }] } }), { claims });
   expect(userIn(kept)).toEqual({
     claims: { iss: "https://a", sub: "b", groups: ["x"], address: { city: "Bonn" } },
   });
@@ -23,7 +23,7 @@ test("what policies ask of a user is kept, and says the same when it is read", (
 
 test("nothing is kept of a user for whom no policy asks", () => {
   const rules = [{ from: [{ source: { principals: ["*"] } }] }];
-  expect(claimsToKeep(compiled({ "default/a": { rules } }), { claims })).toEqual([]);
+  expect(claimsToRecord(compiled({ "default/a": { rules } }), { claims })).toEqual([]);
   expect(userIn([["x-team", "blue"]])).toBeUndefined();
 });
 

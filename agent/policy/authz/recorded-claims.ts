@@ -3,7 +3,7 @@ import { claimPathOf } from "../../api/schema/policy-values.ts";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
 import { type Claims, claimAt, type EndUser } from "../end-user.ts";
 
-export type KeptField = readonly [name: string, value: string];
+export type RecordedField = readonly [name: string, value: string];
 
 export const claimName = (path: readonly string[]): string =>
   `request.auth.claims[${path.join("][")}]`;
@@ -11,20 +11,23 @@ export const claimName = (path: readonly string[]): string =>
 const ISSUER = ["iss"];
 const SUBJECT = ["sub"];
 
-function claimsAsked({ from, when }: AuthorizationRule): readonly (readonly string[])[] {
+function claimsReadBy({ from, when }: AuthorizationRule): readonly (readonly string[])[] {
   const claims = when.flatMap(({ key }) => (key.is === "claim" ? [key.path] : []));
-  const asksPrincipal =
+  const needsPrincipal =
     from.some(
       (source) => (source.requestPrincipals ?? source.notRequestPrincipals) !== undefined,
     ) || when.some(({ key }) => key.is === "request.auth.principal");
-  return asksPrincipal || claims.length > 0 ? [ISSUER, SUBJECT, ...claims] : [];
+  return needsPrincipal || claims.length > 0 ? [ISSUER, SUBJECT, ...claims] : [];
 }
 
 /** By name, with their values as JSON; none where no policy asks for a user. */
-export function claimsToKeep({ deny, allow }: Authorization, { claims }: EndUser): KeptField[] {
-  const asked = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(claimsAsked));
+export function claimsToRecord(
+  { deny, allow }: Authorization,
+  { claims }: EndUser,
+): RecordedField[] {
+  const paths = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(claimsReadBy));
   const found = new Map<string, string>();
-  for (const path of asked) {
+  for (const path of paths) {
     const value = claimAt(claims, path);
     if (value !== undefined) found.set(claimName(path), JSON.stringify(value));
   }
@@ -32,19 +35,19 @@ export function claimsToKeep({ deny, allow }: Authorization, { claims }: EndUser
 }
 
 /** Undefined: nothing is said of one. */
-export function userIn(fields: Iterable<KeptField>): EndUser | undefined {
+export function userIn(fields: Iterable<RecordedField>): EndUser | undefined {
   const claims: Record<string, unknown> = {};
   let isThere = false;
   for (const [name, value] of fields) {
     const path = claimPathOf(name);
     if (path === undefined) continue;
     isThere = true;
-    put(claims, path, meant(value));
+    put(claims, path, parseClaimValue(value));
   }
   return isThere ? { claims } : undefined;
 }
 
-function meant(text: string): unknown {
+function parseClaimValue(text: string): unknown {
   try {
     return JSON.parse(text);
   } catch {

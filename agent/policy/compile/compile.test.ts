@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { type CompileInput, compile } from "./compile.ts";
-import { PortBook, SlotBook } from "./inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "./inputs/allocators.ts";
 
 test("a kind that this version does not know is named, closes what it may guard, and the rest is compiled", () => {
   const gadget: ResourceDocument = {
@@ -20,7 +20,7 @@ test("a kind that this version does not know is named, closes what it may guard,
   expect(problems).toMatchObject([
     { document: "Gadget default/g", path: "kind", severity: "warning" },
   ]);
-  expect(snapshot.closed).toEqual([{ document: "Gadget default/g", unknown: ["kind"] }]);
+  expect(snapshot.failClosed).toEqual([{ document: "Gadget default/g", unknown: ["kind"] }]);
   expect(snapshot.workloads[0]?.authorization.deny).toEqual([
     { policy: "default/gadget.g", rules: [{ from: [], to: [], when: [] }] },
   ]);
@@ -280,8 +280,8 @@ const inputWith = (resources: readonly ResourceDocument[]): CompileInput => ({
   resources,
   services: [],
   endpoints: new Map(),
-  slots: new SlotBook(0, 5000).draft(),
-  ports: new PortBook().draft(),
+  slots: new SlotAllocator(0, 5000).draft(),
+  ports: new PortAllocator().draft(),
 });
 
 describe("a port without a protocol", () => {

@@ -10,7 +10,7 @@ import type { Problem } from "../../base/result.ts";
 import { hasNoProcess, type LocalWorkload } from "../local-workload.ts";
 import { canonicalAddress } from "../match/address-block.ts";
 import { namespaceOf } from "../match/exported.ts";
-import { dnsNames, HostBook, meshHost } from "../match/hosts.ts";
+import { dnsNames, HostResolver, meshHost } from "../match/hosts.ts";
 import { isPublicTopLevel } from "../match/public-top-level.ts";
 import type { PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
 import { compileGateways } from "./gateways/gateways.ts";
@@ -26,16 +26,16 @@ import { HttpRoutes } from "./routes/http-route-hosts.ts";
 import { servedGateways } from "./routes/listeners.ts";
 import { Rollouts } from "./routes/rollouts.ts";
 import { Routes } from "./routes/routes.ts";
-import { Neighbours } from "./services/auto-passthrough.ts";
+import { AutoPassthrough } from "./services/auto-passthrough.ts";
 import { BackendTlsPolicies } from "./services/backend-tls.ts";
 import { Clusters } from "./services/clusters.ts";
 import { DestinationRules } from "./services/destination-rules.ts";
 import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
 import { collectServices, type PortSource, type ServiceSource } from "./services/services.ts";
-import { markUnseen, Sights } from "./services/sidecar-scope.ts";
+import { markHidden, SidecarScopes } from "./services/sidecar-scope.ts";
 import { withNamesBelow } from "./services/wildcard-hosts.ts";
-import { compileAuthorities } from "./workloads/ext-authz.ts";
+import { compileExtAuthzProviders } from "./workloads/ext-authz.ts";
 import { withIngress } from "./workloads/ingress.ts";
 import { Telemetries } from "./workloads/telemetry.ts";
 import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads/workloads.ts";
@@ -70,12 +70,12 @@ export function compileWorkloadsOf(
   const namespaces = clientNamespaces(input.host.name, sources);
   const services = collectServices(input, sources, problems, namespaces);
   const { rootNamespace } = input.mesh;
-  const hosts = new HostBook(services);
+  const hosts = new HostResolver(services);
   const workloads = compileWorkloads({
     ...input,
     mesh: {
       ...input.mesh,
-      authorities: compileAuthorities(sources, { services, hosts }, problems),
+      extAuthzProviders: compileExtAuthzProviders(sources, { services, hosts }, problems),
     },
     host: canonicalHost(input.host),
     sources: { ...sources, KubernetesGateway: servedGateways(sources, problems) },
@@ -98,7 +98,7 @@ export function compile(input: CompileInput): Compiled {
   const sources = sortSources(input.resources, problems);
   const namespaces = clientNamespaces(input.host.name, sources);
   const services = withNamesBelow(collectServices(input, sources, problems, namespaces), sources);
-  const hosts = new HostBook(services);
+  const hosts = new HostResolver(services);
   const { rootNamespace, trustDomain } = input.mesh;
   const peerAuthentications = new PeerAuthentications(
     sources.PeerAuthentication,
@@ -150,7 +150,7 @@ export function compile(input: CompileInput): Compiled {
     rollouts,
   });
   const host = canonicalHost(input.host);
-  tellPublicNames(services, problems);
+  warnAboutPublicNames(services, problems);
   const pathNormalization = pathNormalizationOf(sources.MeshConfig);
   const selected = localWorkloads(input.host.name, sources)
     .map((workload) => rules.clientOf(workload))
@@ -182,7 +182,7 @@ export function compile(input: CompileInput): Compiled {
     peerAuthentications,
     mesh: {
       ...input.mesh,
-      authorities: compileAuthorities(sources, { services, hosts }, problems),
+      extAuthzProviders: compileExtAuthzProviders(sources, { services, hosts }, problems),
     },
     ports: input.ports,
     slots: input.slots,
@@ -200,31 +200,34 @@ export function compile(input: CompileInput): Compiled {
       grants,
       hosts,
       problems,
-      neighbours: new Neighbours({ services, clusters, network: networks.own }),
+      neighbours: new AutoPassthrough({ services, clusters, network: networks.own }),
     },
     sources: serving,
   };
   const gateways = compileGateways(gatewaysDeps);
   const udpGateways = compileUdpGateways(gatewaysDeps);
-  const sights = new Sights(sources.Sidecar, services, hosts, rootNamespace, problems);
-  const hostSight = sights.of({ namespace: COMMON_NAMESPACE, labels: {} });
+  const scopes = new SidecarScopes(sources.Sidecar, services, hosts, rootNamespace, problems);
+  const hostScope = scopes.of({ namespace: COMMON_NAMESPACE, labels: {} });
   const telemetries = new Telemetries(sources, { services, hosts, rootNamespace }, problems);
-  const seeing = workloads.map((workload) => ({
+  const scopedWorkloads = workloads.map((workload) => ({
     ...workload,
-    ...sights.of(workload),
+    ...scopes.of(workload),
     ...telemetries.of(workload),
-    ...listenersOf(workload, sights, problems),
-    ports: withIngress(workload, sights.sidecarOf(workload), {
+    ...listenersOf(workload, scopes, problems),
+    ports: withIngress(workload, scopes.sidecarOf(workload), {
       mtlsOf: (port) =>
-        mtlsOf(peerAuthentications.holding(workload.namespace, workload.labels, port)),
+        mtlsOf(peerAuthentications.resolve(workload.namespace, workload.labels, port)),
       appAddress: host.addresses[0] ?? "127.0.0.1",
       slots: input.slots,
       problems,
     }),
   }));
   const outboundPolicy = outboundPolicyOf(sources.MeshConfig, input.mesh);
-  const seen = markUnseen(compiledServices, [hostSight, ...seeing], outboundPolicy, (...port) =>
-    clusters.findBare(...port),
+  const markedServices = markHidden(
+    compiledServices,
+    [hostScope, ...scopedWorkloads],
+    outboundPolicy,
+    (...port) => clusters.findPassthrough(...port),
   );
   const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
   return {
@@ -235,21 +238,21 @@ export function compile(input: CompileInput): Compiled {
       host: {
         ...host,
         identity: hostIdentity(trustDomain, host.name),
-        ...hostSight,
+        ...hostScope,
         ...telemetries.of(),
       },
-      workloads: seeing,
+      workloads: scopedWorkloads,
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),
       ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),
-      services: seen,
+      services: markedServices,
       clusters: clusters.clusters,
       endpoints: clusters.endpoints,
       ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
       outboundPolicy,
       ...(pathNormalization === undefined ? {} : { pathNormalization }),
       ...(dataThreads === undefined ? {} : { dataThreads }),
-      ...(problems.closedParts.length === 0 ? {} : { closed: problems.closedParts }),
+      ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),
     },
     problems: problems.all,
   };
@@ -258,14 +261,14 @@ export function compile(input: CompileInput): Compiled {
 /** The kernel must know whose calls they are. */
 function listenersOf(
   workload: LocalWorkload,
-  sights: Sights,
+  scopes: SidecarScopes,
   problems: ProblemList,
 ): Pick<LocalWorkload, "listeners"> {
-  const listeners = sights.listenersOf(workload);
+  const listeners = scopes.listenersOf(workload);
   if (listeners.length === 0) return {};
   if (!hasNoProcess(workload.selector)) return { listeners };
   problems.warn(
-    sights.sidecarOf(workload)?.title ?? "",
+    scopes.sidecarOf(workload)?.title ?? "",
     "spec.egress",
     `cannot be called at ports of this host by ${workload.namespace}/${workload.name}: its Workload names no user, group or slice`,
   );
@@ -280,7 +283,7 @@ const canonicalHost = ({ name, addresses }: CompileInput["host"]): CompileInput[
 const clientNamespaces = (host: string, sources: Sources): readonly string[] =>
   [...new Set(localWorkloads(host, sources).map(({ namespace }) => namespace))].sort();
 
-function tellPublicNames(services: readonly ServiceSource[], problems: ProblemList): void {
+function warnAboutPublicNames(services: readonly ServiceSource[], problems: ProblemList): void {
   for (const { host, name, namespace } of services)
     if (host === meshHost(name, namespace) && isPublicTopLevel(namespace))
       problems.warn(
@@ -335,7 +338,7 @@ const NO_VIEW: PortView = { httpRoutes: [], tcpRoutes: [], cluster: -1 };
 
 /** A namespace gets a view of its own only where one of its DestinationRules changes a cluster that the port's routes name, or where it sees
  *  other VirtualServices. */
-function portViews(asked: {
+function portViews(args: {
   readonly service: number;
   readonly host: string;
   readonly port: PortSource;
@@ -343,14 +346,14 @@ function portViews(asked: {
   readonly routes: Routes;
   readonly clusters: Clusters;
 }): Views {
-  const { service, port, routes, clusters } = asked;
+  const { service, port, routes, clusters } = args;
   const common = routes.compilePort(service, port, COMMON_NAMESPACE) ?? NO_VIEW;
   const own: [string, PortView][] = [];
-  for (const namespace of asked.overriding) {
+  for (const namespace of args.overriding) {
     const before = clusters.ownViews;
     const view = routes.compilePort(service, port, namespace);
     const differs =
-      clusters.ownViews > before || routes.differFor(namespace, COMMON_NAMESPACE, asked.host);
+      clusters.ownViews > before || routes.differFor(namespace, COMMON_NAMESPACE, args.host);
     if (view !== undefined && differs) own.push([namespace, view]);
   }
   return { common, own };

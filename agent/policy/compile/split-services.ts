@@ -1,6 +1,6 @@
 // Takes groups of services out of a compiled snapshot, each with its clusters and endpoints.
 import type { Cluster, Endpoint } from "../clusters.ts";
-import type { Sight } from "../local-workload.ts";
+import type { SidecarScope } from "../local-workload.ts";
 import { type Part, type Renumbering, renumbered } from "../lookup/snapshot-parts.ts";
 import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
 
@@ -48,7 +48,7 @@ export function splitServices(
     };
     return { service: of("service"), cluster: of("cluster"), endpoint: of("endpoint") };
   };
-  const withOwnHides = <T extends Sight>({ hides = [], ...client }: T, at: number): T => {
+  const withOwnHides = <T extends SidecarScope>({ hides = [], ...client }: T, at: number): T => {
     const viewer = viewers[at] ?? "";
     if (viewers.indexOf(viewer) === at)
       for (const key of hides) {

@@ -4,7 +4,7 @@
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { UnitBody } from "../../api/session/session.ts";
 import { labelOf } from "../lookup/snapshot-parts.ts";
-import { type Labels, labelsHold } from "../match/labels.ts";
+import { type Labels, labelsMatch } from "../match/labels.ts";
 
 export interface Reach {
   /**
@@ -30,7 +30,9 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
       return ofHosts([body.service.host]);
     case "endpoints": {
       const isPicked = context?.selectors.some(({ namespace, labels }) =>
-        body.endpoints.some((one) => one.namespace === namespace && labelsHold(labels, one.labels)),
+        body.endpoints.some(
+          (one) => one.namespace === namespace && labelsMatch(labels, one.labels),
+        ),
       );
       return ofHosts([body.service], isPicked === true ? "core" : "part");
     }

@@ -1,11 +1,11 @@
 // Why a connection was refused where no policy decided: in a sentence, with what to do.
-import type { DecisionAnswer } from "../../api/session/decisions.ts";
+import type { DecisionResponse } from "../../api/session/decisions.ts";
 
-type Words = Pick<DecisionAnswer, "reason" | "next">;
+type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 
 /** Of a refusal that no policy made. */
-export function refusalText(word: string): Words {
-  const [kind = "", name] = word.split(" ", 2);
+export function denialMessage(code: string): DenialMessage {
+  const [kind = "", name] = code.split(" ", 2);
   if (name !== undefined && kind === "outside_too_long")
     return {
       reason: `the outside authority ${name} wants to see the whole body, and takes none of this length`,
@@ -19,18 +19,18 @@ export function refusalText(word: string): Words {
           ? "ask whoever runs that authority: it saw the caller, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
-  const found = REFUSALS.get(word);
+  const found = DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
-  return word.startsWith("Jwt")
+  return code.startsWith("Jwt")
     ? {
-        reason: `the token of its end user is no valid JWT: ${word}`,
+        reason: `the token of its end user is no valid JWT: ${code}`,
         next: "does the client send an opaque token, or one of another kind? it must be a signed JWT (RFC 7519)",
       }
-    : { reason: `it was refused: ${word}`, next: "see docs/operations/troubleshooting.md" };
+    : { reason: `it was refused: ${code}`, next: "see docs/operations/troubleshooting.md" };
 }
 
 /** By the words of `ironmesh_connections_refused_total` and `ironmesh_mesh_refused_total`. */
-const REFUSALS: ReadonlyMap<string, Words> = new Map([
+const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "Jwt is expired",
     {

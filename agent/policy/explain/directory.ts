@@ -2,7 +2,7 @@
 
 import { parseSpiffeId, spiffeIdOf } from "../../api/schema/spiffe.ts";
 import { suggest } from "../../api/schema/suggest.ts";
-import type { ExplainRefusal } from "../../api/session/explain.ts";
+import type { ExplainError } from "../../api/session/explain.ts";
 import type { GatewayAddress } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { principalOf } from "../authz/identity-parts.ts";
@@ -70,14 +70,11 @@ const fullName = ({ namespace, name }: { namespace: string; name: string }): str
 /** Word for a caller that proves nothing. */
 export const PLAINTEXT = "plaintext";
 
-export function findCaller(
-  directory: Directory,
-  text: string,
-): Result<KnownCaller, ExplainRefusal> {
+export function findCaller(directory: Directory, text: string): Result<KnownCaller, ExplainError> {
   if (text === PLAINTEXT) return ok({ identity: undefined, address: undefined });
   const spelled = identityIn(text);
   if (spelled !== undefined) return ofIdentity(directory, spelled);
-  const workloads = directory.workloads.filter((one) => isCalled(one, text));
+  const workloads = directory.workloads.filter((one) => isNamed(one, text));
   if (workloads.length > 0) return oneIdentity(directory, text, workloads);
   const services = directory.services.filter((one) => isService(one, text));
   const behind = services.flatMap(({ host }) => workloadsBehind(directory, host));
@@ -99,10 +96,7 @@ export function findCaller(
   );
 }
 
-export function findTarget(
-  directory: Directory,
-  text: string,
-): Result<KnownTarget, ExplainRefusal> {
+export function findTarget(directory: Directory, text: string): Result<KnownTarget, ExplainError> {
   const services = directory.services.filter((one) => isService(one, text));
   const [service, ...others] = services;
   if (service !== undefined && others.length > 0)
@@ -111,7 +105,7 @@ export function findTarget(
     return ok({ service, workloads: workloadsBehind(directory, service.host) });
   const spelled = identityIn(text);
   const workloads = directory.workloads.filter((one) =>
-    spelled === undefined ? isCalled(one, text) : one.identity === spelled,
+    spelled === undefined ? isNamed(one, text) : one.identity === spelled,
   );
   const names = [...new Set(workloads.map(fullName))];
   if (names.length > 1 && spelled === undefined) return err(ambiguous(text, names));
@@ -125,7 +119,7 @@ function identityIn(text: string): string | undefined {
   return parseSpiffeId(full).ok ? full : undefined;
 }
 
-function ofIdentity(directory: Directory, identity: string): Result<KnownCaller, ExplainRefusal> {
+function ofIdentity(directory: Directory, identity: string): Result<KnownCaller, ExplainError> {
   const host = directory.hosts.find((one) => one.identity === identity);
   if (host !== undefined) return ok({ identity, address: host.address, host: host.name });
   const holder = directory.workloads.find((one) => one.identity === identity);
@@ -139,7 +133,7 @@ function oneIdentity(
   directory: Directory,
   text: string,
   workloads: readonly KnownWorkload[],
-): Result<KnownCaller, ExplainRefusal> {
+): Result<KnownCaller, ExplainError> {
   const [first] = workloads;
   if (first === undefined) return err(unknown(directory, text, ""));
   const { identity } = first;
@@ -159,7 +153,7 @@ function workloadsBehind(directory: Directory, service: string): KnownWorkload[]
   return directory.workloads.filter((one) => names.has(fullName(one)));
 }
 
-const isCalled = (one: KnownWorkload, text: string): boolean =>
+const isNamed = (one: KnownWorkload, text: string): boolean =>
   one.name === text || fullName(one) === text;
 
 /** As callers write it, or as `NAMESPACE/NAME`. */
@@ -186,7 +180,7 @@ const accountOf = (identity: string): string | undefined => {
     : undefined;
 };
 
-const ambiguous = (text: string, names: readonly string[]): ExplainRefusal => ({
+const ambiguous = (text: string, names: readonly string[]): ExplainError => ({
   code: "ambiguous_name",
   message: `${JSON.stringify(text)} may mean ${names.slice(0, 8).join(", ")}${names.length > 8 ? ` and ${names.length - 8} more` : ""}`,
   next: "write one of them in full",
@@ -197,7 +191,7 @@ function unknown(
   text: string,
   takes: string,
   otherNames: readonly string[] = [],
-): ExplainRefusal {
+): ExplainError {
   const names = [...directory.workloads, ...directory.services].flatMap((one) => [
     one.name,
     fullName(one),

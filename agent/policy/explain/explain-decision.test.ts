@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
-import { DECISION_ANSWER_CHARS_MAX, type DecisionRecord } from "../../api/session/decisions.ts";
+import { DECISION_RESPONSE_CHARS_MAX, type DecisionRecord } from "../../api/session/decisions.ts";
 import type { AuthorizationRule } from "../authorization-rules.ts";
 import { explainDecision } from "./explain-decision.ts";
 
@@ -24,23 +24,23 @@ const withRules = (...rules: AuthorizationRule[]) =>
 
 test("policies that are not kept any more are said to be gone, and what holds now is explained", () => {
   const now = snapshot("north", { version: 9, workloads: [withRules()] });
-  const answer = explainDecision({ record: record(), workload: undefined }, now);
-  expect(answer.reason).toContain("the policies of that moment are not kept any more");
-  expect(answer.next).toContain("meshctl config policies");
-  expect(answer.now).toMatchObject({ verdict: "denied" });
+  const result = explainDecision({ record: record(), workload: undefined }, now);
+  expect(result.reason).toContain("the policies of that moment are not kept any more");
+  expect(result.next).toContain("meshctl config policies");
+  expect(result.now).toMatchObject({ verdict: "denied" });
 });
 
 test("a refusal that hung on a secret is a refusal, though what it hung on is not known", () => {
   const when = [{ key: { is: "header", name: "x-token" } as const, notValues: ["stolen"] }];
   const workload = withRules({ from: [], to: [], when });
   const request = { method: "GET", path: "/a", host: "s", headers: [], notKept: ["x-token"] };
-  const answer = explainDecision(
+  const result = explainDecision(
     { record: record({ request }), workload },
     snapshot("north", { workloads: [workload] }),
   );
-  expect(answer.explanation?.verdict).toBe("denied");
-  expect(answer.explanation?.steps[1]).toMatchObject({ outcome: "unknown" });
-  expect(answer.now).toBeUndefined();
+  expect(result.explanation?.verdict).toBe("denied");
+  expect(result.explanation?.steps[1]).toMatchObject({ outcome: "unknown" });
+  expect(result.now).toBeUndefined();
 });
 
 test("policies of any size make an answer of bounded size", () => {
@@ -55,13 +55,13 @@ test("policies of any size make an answer of bounded size", () => {
       })),
     },
   });
-  const answer = explainDecision(
+  const result = explainDecision(
     { record: record(), workload },
     snapshot("north", { workloads: [workload] }),
   );
-  expect(JSON.stringify(answer).length).toBeLessThan(DECISION_ANSWER_CHARS_MAX);
-  expect(answer.explanation?.steps).toHaveLength(65);
-  expect(answer.explanation?.notes).toContain("36 further policies are not shown");
+  expect(JSON.stringify(result).length).toBeLessThan(DECISION_RESPONSE_CHARS_MAX);
+  expect(result.explanation?.steps).toHaveLength(65);
+  expect(result.explanation?.notes).toContain("36 further policies are not shown");
 });
 
 test("refusals that no policy made say what is wrong, and what to change", () => {
@@ -73,10 +73,10 @@ test("refusals that no policy made say what is wrong, and what to change", () =>
     ["authentication", "Jwt has more claims than fit into the headers that are asked for", "fewer"],
     ["authentication", "more than 8 tokens in one request", "jwtRules"],
   ] as const) {
-    const answer = explainDecision(
+    const result = explainDecision(
       { record: record({ cause, by }), workload: undefined },
       snapshot("north"),
     );
-    expect([by, answer.next]).toEqual([by, expect.stringContaining(next)]);
+    expect([by, result.next]).toEqual([by, expect.stringContaining(next)]);
   }
 });

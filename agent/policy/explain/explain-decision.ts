@@ -1,8 +1,8 @@
 // A recorded refusal in people's words: by the policies of its moment, which decided, and by those that hold now.
 import {
-  DECISION_ANSWER_CHARS_MAX,
-  type DecisionAnswer,
+  DECISION_RESPONSE_CHARS_MAX,
   type DecisionRecord,
+  type DecisionResponse,
 } from "../../api/session/decisions.ts";
 import type { Explanation } from "../../api/session/explain.ts";
 import { reachedPort } from "../authz/clauses.ts";
@@ -11,9 +11,9 @@ import { portOf } from "../gateway-ports.ts";
 import type { InboundPort, LocalWorkload } from "../local-workload.ts";
 import type { RequestView } from "../request-view.ts";
 import type { Snapshot } from "../snapshot.ts";
-import { refusalText } from "./denial-messages.ts";
+import { denialMessage } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
-import type { Question } from "./question.ts";
+import type { ExplainInput } from "./explain-input.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;
@@ -22,21 +22,24 @@ export interface Recorded {
 }
 
 /** What runs now on the host that decided. */
-export type Now = Pick<Snapshot, "epoch" | "version" | "workloads"> & {
+export type CurrentConfig = Pick<Snapshot, "epoch" | "version" | "workloads"> & {
   readonly host: { readonly name: string };
 };
 
-export function explainDecision({ record, workload }: Recorded, now: Now): DecisionAnswer {
+export function explainDecision(
+  { record, workload }: Recorded,
+  now: CurrentConfig,
+): DecisionResponse {
   const host = now.host.name;
   if (record.cause === "connection" || record.cause === "authentication")
-    return { host, record, ...refusalText(record.by) };
-  const then = workload && byPolicies(record, workload);
+    return { host, record, ...denialMessage(record.by) };
+  const then = workload && explainRecord(record, workload);
   const current = now.workloads.find(
     (one) => `${one.namespace}/${one.name}` === record.to.workload,
   );
   const isSame = record.epoch === now.epoch && record.version === now.version;
-  const later = isSame || current === undefined ? undefined : byPolicies(record, current);
-  const answer: DecisionAnswer = {
+  const later = isSame || current === undefined ? undefined : explainRecord(record, current);
+  const response: DecisionResponse = {
     host,
     record,
     ...(then === undefined
@@ -44,24 +47,24 @@ export function explainDecision({ record, workload }: Recorded, now: Now): Decis
       : { reason: then.reason, explanation: asDenied(then) }),
     ...(later === undefined ? {} : { now: later }),
   };
-  return bounded(answer);
+  return bounded(response);
 }
 
 /** Judges a recorded call by this workload's policies. A limit counts as exhausted if it refused the call then.
  *  Undefined: the workload lacks that port. `wantsOwnRule`: see Question. */
-export function byPolicies(
+export function explainRecord(
   record: DecisionRecord,
   workload: LocalWorkload,
   wantsOwnRule = false,
 ): Explanation | undefined {
   const port = portOf(workload, record.to.port);
   if (port === undefined) return undefined;
-  const explanation = explain(workload, port, { ...questionOf(record, port), wantsOwnRule });
-  if (record.cause === "concurrency") return withoutShare(explanation, record, workload);
-  return record.cause === "rate_limit" ? withoutRoom(explanation, record, workload) : explanation;
+  const explanation = explain(workload, port, { ...inputOf(record, port), wantsOwnRule });
+  if (record.cause === "concurrency") return asConcurrencyLimited(explanation, record, workload);
+  return record.cause === "rate_limit" ? asRateLimited(explanation, record, workload) : explanation;
 }
 
-function questionOf({ from, to, request }: DecisionRecord, port: InboundPort): Question {
+function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): ExplainInput {
   return {
     caller: { identity: from.identity, address: from.address },
     destination: reachedPort(port, to.address, to.service),
@@ -85,7 +88,7 @@ function asDenied(explanation: Explanation): Explanation {
   return { ...explanation, verdict: "denied" };
 }
 
-function withoutRoom(
+function asRateLimited(
   explanation: Explanation,
   { by }: DecisionRecord,
   { rateLimits = [] }: LocalWorkload,
@@ -116,7 +119,7 @@ function withoutRoom(
   };
 }
 
-function withoutShare(
+function asConcurrencyLimited(
   explanation: Explanation,
   { by }: DecisionRecord,
   { concurrencyLimit }: LocalWorkload,
@@ -135,25 +138,25 @@ function withoutShare(
   };
 }
 
-const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionAnswer, "reason" | "next"> => ({
+const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionResponse, "reason" | "next"> => ({
   reason: `${by} refused it; the policies of that moment are not kept any more`,
   next: `what holds at ${to.workload ?? "the host"} now: \`meshctl config policies\` there, or ask again and explain the new id`,
 });
 
 /** Policies of any size, an answer of bounded size. */
-function bounded(answer: DecisionAnswer): DecisionAnswer {
-  const isFit = (one: DecisionAnswer): boolean =>
-    JSON.stringify(one).length <= DECISION_ANSWER_CHARS_MAX;
-  if (isFit(answer)) return answer;
+function bounded(response: DecisionResponse): DecisionResponse {
+  const isFit = (one: DecisionResponse): boolean =>
+    JSON.stringify(one).length <= DECISION_RESPONSE_CHARS_MAX;
+  if (isFit(response)) return response;
   for (const rulesMax of [4, 1, 0]) {
     const less = {
-      ...answer,
-      explanation: answer.explanation && withRules(answer.explanation, rulesMax),
-      now: answer.now && withRules(answer.now, rulesMax),
+      ...response,
+      explanation: response.explanation && withRules(response.explanation, rulesMax),
+      now: response.now && withRules(response.now, rulesMax),
     };
     if (isFit(less)) return less;
   }
-  const { explanation: _, now: __, ...rest } = answer;
+  const { explanation: _, now: __, ...rest } = response;
   return {
     ...rest,
     next: "its policies are too large to be shown: `meshctl config policies` there",

@@ -1,15 +1,15 @@
 import { describe, expect, test } from "bun:test";
 import {
   CURL,
-  judged,
+  explainQuery,
   OPAQUE,
   PAGE,
+  PLAINTEXT_CLIENT,
   PORT,
   type Policies,
-  question,
   request,
-  STRANGER,
   STRICT,
+  workloadWith,
 } from "../../../test/support/policy/policy-calls.ts";
 import { checkResource } from "../../api/parse-resource.ts";
 import type { AuthorizationPolicySpec } from "../../api/security/security.ts";
@@ -28,7 +28,7 @@ const ONLY_PAGE: Policies = {
 
 describe("the first failing clause, and the line that admits", () => {
   test("another caller: the principal is named, and is what to add", () => {
-    const found = explain(judged(ONLY_PAGE), PORT, question(CURL));
+    const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(CURL));
     expect(found.verdict).toBe("denied");
     expect(found.reason).toBe(
       "AuthorizationPolicy default/only-page does not allow it: no rule matches",
@@ -64,7 +64,11 @@ describe("the first failing clause, and the line that admits", () => {
   });
 
   test("another method of the right caller: one more method", () => {
-    const found = explain(judged(ONLY_PAGE), PORT, question(PAGE, request({ method: "POST" })));
+    const found = explain(
+      workloadWith(ONLY_PAGE),
+      PORT,
+      explainQuery(PAGE, request({ method: "POST" })),
+    );
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
       { path: "to[0].operation.methods", has: ["GET"], omitted: 0, asked: "POST" },
     ]);
@@ -74,7 +78,11 @@ describe("the first failing clause, and the line that admits", () => {
   });
 
   test("wrong in two ways: no rule is widened, one is added that says only this", () => {
-    const found = explain(judged(ONLY_PAGE), PORT, question(CURL, request({ method: "POST" })));
+    const found = explain(
+      workloadWith(ONLY_PAGE),
+      PORT,
+      explainQuery(CURL, request({ method: "POST" })),
+    );
     expect(found.admit).toEqual([
       {
         kind: "AuthorizationPolicy",
@@ -97,7 +105,7 @@ describe("the first failing clause, and the line that admits", () => {
         rules: [{ from: [{ source: { namespaces: ["shop"] } }] }],
       },
     };
-    const found = explain(judged(policies), PORT, question(CURL));
+    const found = explain(workloadWith(policies), PORT, explainQuery(CURL));
     expect(found.reason).toBe(
       "AuthorizationPolicy default/no-shop denies it: spec.rules[0] matches",
     );
@@ -108,7 +116,7 @@ describe("the first failing clause, and the line that admits", () => {
   });
 
   test("plaintext where mTLS is wanted: the resource, its mode, and an exception for this port alone", () => {
-    const found = explain(judged({}), STRICT, question(STRANGER));
+    const found = explain(workloadWith({}), STRICT, explainQuery(PLAINTEXT_CLIENT));
     expect(found.reason).toBe(
       "PeerAuthentication istio-system/default is STRICT, and the caller comes in plaintext",
     );
@@ -117,7 +125,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(change).toMatchObject({ edit: "create", name: "default/reviews-v1-permissive" });
     expect(checkResource(change?.value).problems).toEqual([]);
     expect(found.notes).toEqual([expect.stringContaining("give the caller an identity")]);
-    expect(explain(judged({}), STRICT, question(CURL)).verdict).toBe("allowed");
+    expect(explain(workloadWith({}), STRICT, explainQuery(CURL)).verdict).toBe("allowed");
   });
 
   test("a condition names its header, and is widened by that value alone", () => {
@@ -127,9 +135,9 @@ describe("the first failing clause, and the line that admits", () => {
       },
     };
     const red = explain(
-      judged(policies),
+      workloadWith(policies),
       PORT,
-      question(PAGE, request({ headers: { "x-team": "red" } })),
+      explainQuery(PAGE, request({ headers: { "x-team": "red" } })),
     );
     expect(red.steps[1]?.rules[0]?.clauses).toEqual([
       {
@@ -142,7 +150,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(red.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].when[0].values", "red"],
     ]);
-    const none = explain(judged(policies), PORT, question(PAGE));
+    const none = explain(workloadWith(policies), PORT, explainQuery(PAGE));
     expect(none.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("absent");
     expect(none.admit[0]?.path).toBe("spec.rules");
   });
@@ -153,20 +161,20 @@ describe("the first failing clause, and the line that admits", () => {
         rules: [{ when: [{ key: "request.headers[x-token]", values: ["s3cret"] }] }],
       },
     };
-    const asked = question(PAGE, request(), new Set(["x-token"]));
-    const found = explain(judged(policies), PORT, asked);
+    const input = explainQuery(PAGE, request(), new Set(["x-token"]));
+    const found = explain(workloadWith(policies), PORT, input);
     expect(found.steps[1]).toMatchObject({ outcome: "unknown" });
     expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("a value that is not kept");
     expect(found.admit[0]?.path).toBe("spec.rules");
   });
 
   test("who sends a pattern as his path or method is offered no line to paste", () => {
-    for (const asked of [
+    for (const input of [
       request({ method: "PUT", path: "/*" }),
       request({ method: "*" }),
       request({ method: "PUT", path: "/{**}" }),
     ]) {
-      const { admit, notes } = explain(judged(ONLY_PAGE), PORT, question(CURL, asked));
+      const { admit, notes } = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(CURL, input));
       expect(admit).toEqual([]);
       expect(notes).toEqual([expect.stringContaining("would be read as a pattern")]);
     }
@@ -181,9 +189,9 @@ describe("the first failing clause, and the line that admits", () => {
       },
     ]);
     const { steps, reason, notes } = explain(
-      judged(Object.fromEntries(many)),
+      workloadWith(Object.fromEntries(many)),
       PORT,
-      question(CURL),
+      explainQuery(CURL),
     );
     expect(reason).toBe("AuthorizationPolicy default/p199 denies it: spec.rules[0] matches");
     expect(steps.at(-1)).toMatchObject({ name: "default/p199", outcome: "refuses" });
@@ -195,7 +203,7 @@ describe("the first failing clause, and the line that admits", () => {
     const named: Policies = {
       "default/names": { rules: [{ when: [{ key: "connection.sni", values: ["a.example"] }] }] },
     };
-    const found = explain(judged(named), PORT, question(PAGE, OPAQUE));
+    const found = explain(workloadWith(named), PORT, explainQuery(PAGE, OPAQUE));
     expect(found.verdict).toBe("denied");
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
       { path: "when[0].values of connection.sni", has: ["a.example"], omitted: 0, asked: "blue" },
@@ -203,13 +211,13 @@ describe("the first failing clause, and the line that admits", () => {
     expect(found.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].when[0].values", "blue"],
     ]);
-    const nameless = { ...question(PAGE, OPAQUE), serverName: undefined };
-    const refused = explain(judged(named), PORT, nameless);
+    const nameless = { ...explainQuery(PAGE, OPAQUE), serverName: undefined };
+    const refused = explain(workloadWith(named), PORT, nameless);
     expect(refused.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("no server name");
   });
 
   test("an opaque connection says that a rule is about HTTP", () => {
-    const found = explain(judged(ONLY_PAGE), PORT, question(PAGE, OPAQUE));
+    const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(PAGE, OPAQUE));
     expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe(OPAQUE);
     expect(found.admit[0]?.value).toEqual({
       from: [{ source: { principals: ["lab/ns/default/sa/productpage"] } }],
@@ -219,29 +227,33 @@ describe("the first failing clause, and the line that admits", () => {
 });
 
 describe("policies that ask outside authorities", () => {
-  const asks = (name: string): AuthorizationPolicySpec => ({
+  const customPolicy = (name: string): AuthorizationPolicySpec => ({
     action: "CUSTOM",
     provider: { name },
     rules: [{ to: [{ operation: { methods: ["GET"] } }] }],
   });
-  const notesOf = (policies: Policies, what = question(PAGE)) =>
-    explain(judged(policies), PORT, what).notes;
+  const notesOf = (policies: Policies, input = explainQuery(PAGE)) =>
+    explain(workloadWith(policies), PORT, input).notes;
 
   test("each authority is named once, with what becomes of the request without its answer", () => {
     const twice = {
-      "default/a": asks("gate"),
-      "default/b": asks("gate"),
-      "default/c": asks("open"),
+      "default/a": customPolicy("gate"),
+      "default/b": customPolicy("gate"),
+      "default/c": customPolicy("open"),
     };
     expect(notesOf(twice)).toEqual([
       "the outside authority gate is asked about it first, and may refuse; without an answer it is refused",
       "the outside authority open is asked about it first, and may refuse; without an answer it passes",
     ]);
-    expect(notesOf(twice, question(PAGE, request({ method: "POST" })))).toEqual([]);
+    expect(notesOf(twice, explainQuery(PAGE, request({ method: "POST" })))).toEqual([]);
   });
 
   test("one that there is not is named, and where to look for it", () => {
-    const { verdict, notes } = explain(judged({ "default/a": asks("gone") }), PORT, question(PAGE));
+    const { verdict, notes } = explain(
+      workloadWith({ "default/a": customPolicy("gone") }),
+      PORT,
+      explainQuery(PAGE),
+    );
     expect([verdict, notes]).toEqual([
       "denied",
       [
@@ -251,7 +263,11 @@ describe("policies that ask outside authorities", () => {
   });
 
   test("a connection that one refuses is offered an edit that admits it", () => {
-    const found = explain(judged({ "default/a": asks("gate") }), PORT, question(PAGE, OPAQUE));
+    const found = explain(
+      workloadWith({ "default/a": customPolicy("gate") }),
+      PORT,
+      explainQuery(PAGE, OPAQUE),
+    );
     expect([found.verdict, found.admit.map(({ path }) => path)]).toEqual([
       "denied",
       ["spec.rules[0].from"],

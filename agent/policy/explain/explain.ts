@@ -1,86 +1,108 @@
 // What is asked of an inbound connection or request, clause by clause, with the functions that enforce it (clauses.ts): peer
 // authentication, then DENY, then ALLOW, then rate limits. For people, so off the data path; it is pure and total.
 import {
-  type AskedView,
+  type CallView,
   type ExplainStep,
   type Explanation,
-  SHOWN_POLICIES_MAX,
-  SHOWN_RULES_MAX,
+  LISTED_POLICIES_MAX,
+  LISTED_RULES_MAX,
 } from "../../api/session/explain.ts";
 import type { Authorization, AuthorizationRules } from "../authorization-rules.ts";
 import { authorizationFor } from "../authz/authorize.ts";
 import { type Action, barePath, operationMiss } from "../authz/clauses.ts";
-import type { Authority } from "../ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "../local-workload.ts";
-import { type Judged, type Question, type RuleOutcome, ruleOutcome } from "./question.ts";
+import {
+  type CalledWorkload,
+  type ExplainInput,
+  type RuleOutcome,
+  ruleOutcome,
+} from "./explain-input.ts";
 import { operationMisses, traceRule } from "./rule-trace.ts";
-import { whatWouldAdmit } from "./suggest-edit.ts";
+import { suggestEdits } from "./suggest-edit.ts";
 
-export function explain(called: Judged, port: InboundPort, question: Question): Explanation {
+export function explain(
+  called: CalledWorkload,
+  port: InboundPort,
+  input: ExplainInput,
+): Explanation {
   const authorization = authorizationFor(called.authorization, {
-    ...question,
-    destination: { ...question.destination, port: port.appPort },
+    ...input,
+    destination: { ...input.destination, port: port.appPort },
   });
   const workload = { ...called, authorization };
   const { rateLimits = [] } = called;
-  const peer = peerStep(port, question);
-  const asking = asksOf(authorization, question);
-  const unasked = question.request === undefined ? asking.map(({ judged }) => judged) : [];
-  const deny = [...unasked, ...authorization.deny.map((policy) => judge(policy, "deny", question))];
-  const allow = authorization.allow.map((policy) => judge(policy, "allow", question));
+  const peer = peerStep(port, input);
+  const customPolicies = customPoliciesOf(authorization, input);
+  const deniedByCustom =
+    input.request === undefined ? customPolicies.map(({ evaluated }) => evaluated) : [];
+  const deny = [
+    ...deniedByCustom,
+    ...authorization.deny.map((policy) => evaluate(policy, "deny", input)),
+  ];
+  const allow = authorization.allow.map((policy) => evaluate(policy, "allow", input));
   const { verdict, reason } = verdictOf(peer, deny, allow);
   const isAllowed = verdict === "allowed";
-  const limits = isAllowed && question.request !== undefined ? rateLimits : [];
-  const admit = isAllowed ? NO_CHANGE : whatWouldAdmit(workload, port, question);
-  const tried = dryRunOf(authorization, question);
-  const asked = question.request === undefined ? [] : asking.map(({ judged }) => judged);
-  const judged = [...asked, ...audits(authorization, question), ...deny, ...allow, ...tried];
-  const policies = policySteps(judged, question);
-  const shownLimits = limitSteps(limits, question).slice(0, SHOWN_POLICIES_MAX);
-  const omitted = judged.length - policies.length + limits.length - shownLimits.length;
-  const by = (action: Action): JudgedPolicy[] => tried.filter((one) => one.action === action);
+  const limits = isAllowed && input.request !== undefined ? rateLimits : [];
+  const admit = isAllowed ? NO_CHANGE : suggestEdits(workload, port, input);
+  const dryRuns = dryRunOf(authorization, input);
+  const checkedByCustom =
+    input.request === undefined ? [] : customPolicies.map(({ evaluated }) => evaluated);
+  const evaluated = [
+    ...checkedByCustom,
+    ...audits(authorization, input),
+    ...deny,
+    ...allow,
+    ...dryRuns,
+  ];
+  const policies = policySteps(evaluated, input);
+  const listedLimits = limitSteps(limits, input).slice(0, LISTED_POLICIES_MAX);
+  const omitted = evaluated.length - policies.length + limits.length - listedLimits.length;
+  const by = (action: Action): EvaluatedPolicy[] => dryRuns.filter((one) => one.action === action);
   const would = verdictOf(peer, [...deny, ...by("deny")], [...allow, ...by("allow")]);
-  const asks = asking.filter(({ judged: { outcome } }) => outcome !== "no_match");
+  const matchingCustom = customPolicies.filter(
+    ({ evaluated: { outcome } }) => outcome !== "no_match",
+  );
   const notes = [
     ...admit.notes,
     // Several policies may ask the same one.
-    ...new Set(asks.map(({ authority }) => noteOfAsking(authority, question))),
-    ...deny.flatMap(noteOfLacking),
+    ...new Set(matchingCustom.map(({ provider }) => extAuthzNote(provider, input))),
+    ...deny.flatMap(missingProviderNote),
     ...(would.verdict === verdict ? [] : [`if the dry runs were enforced: ${would.reason}`]),
     ...(omitted > 0 ? [`${omitted} further policies are not shown`] : []),
   ];
   return {
     verdict,
     reason,
-    asked: askedView(workload, port, question),
-    steps: [peer, ...policies, ...shownLimits],
+    asked: callView(workload, port, input),
+    steps: [peer, ...policies, ...listedLimits],
     admit: admit.changes,
     notes,
   };
 }
 
 /** Policies of action CUSTOM. Only requests are asked about; a connection that they match is refused. */
-const asksOf = ({ outside = [] }: Authorization, question: Question) =>
-  outside.flatMap(({ authority, policies }) =>
+const customPoliciesOf = ({ outside = [] }: Authorization, input: ExplainInput) =>
+  outside.flatMap(({ provider, policies }) =>
     policies.map((policy) => ({
-      authority,
-      judged: judge(
+      provider,
+      evaluated: evaluate(
         policy,
         "deny",
-        question,
-        question.request && `CUSTOM, which asks ${authority.name}`,
+        input,
+        input.request && `CUSTOM, which asks ${provider.name}`,
       ),
     })),
   );
 
-function noteOfAsking({ name, failsOpen }: Authority, { request }: Question): string {
+function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: ExplainInput): string {
   if (request === undefined)
     return `${name} is asked about HTTP alone, so a connection that its policies match is refused`;
   const otherwise = failsOpen ? "it passes" : "it is refused";
   return `the outside authority ${name} is asked about it first, and may refuse; without an answer ${otherwise}`;
 }
 
-const noteOfLacking = ({ policy: { policy, lacks }, outcome }: JudgedPolicy): string[] =>
+const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPolicy): string[] =>
   lacks === undefined || outcome !== "refuses"
     ? []
     : [
@@ -88,29 +110,32 @@ const noteOfLacking = ({ policy: { policy, lacks }, outcome }: JudgedPolicy): st
       ];
 
 /** They decide nothing, so whatever they match passes. */
-const audits = ({ audit = [] }: Authorization, question: Question): JudgedPolicy[] =>
-  audit.map((policy) => judge(policy, "deny", question, "AUDIT"));
+const audits = ({ audit = [] }: Authorization, input: ExplainInput): EvaluatedPolicy[] =>
+  audit.map((policy) => evaluate(policy, "deny", input, "AUDIT"));
 
 /** The policies that are not enforced yet. */
-const dryRunOf = ({ deny, allow, dryRun }: Authorization, question: Question): JudgedPolicy[] =>
+const dryRunOf = (
+  { deny, allow, dryRun }: Authorization,
+  input: ExplainInput,
+): EvaluatedPolicy[] =>
   dryRun === undefined
     ? []
     : [
         ...dryRun.deny
           .filter(({ policy }) => !deny.some((one) => one.policy === policy))
-          .map((policy) => judge(policy, "deny", question, "DENY as a dry run")),
+          .map((policy) => evaluate(policy, "deny", input, "DENY as a dry run")),
         ...dryRun.allow
           .filter(({ policy }) => !allow.some((one) => one.policy === policy))
-          .map((policy) => judge(policy, "allow", question, "ALLOW as a dry run")),
+          .map((policy) => evaluate(policy, "allow", input, "ALLOW as a dry run")),
       ];
 
 const NO_CHANGE = { changes: [], notes: [] };
 
-export const askedView = (
-  workload: Judged,
+export const callView = (
+  workload: CalledWorkload,
   port: InboundPort,
-  { caller, request, service, serverName }: Question,
-): AskedView => ({
+  { caller, request, service, serverName }: ExplainInput,
+): CallView => ({
   from: { identity: caller.identity, address: caller.address || undefined },
   to: {
     workload: `${workload.namespace}/${workload.name}`,
@@ -136,8 +161,8 @@ const NAMED_MAX = 8;
 /** DENY first, then ALLOW; no ALLOW policy at all admits (authorize.ts decides in the same order; a test holds them together). */
 function verdictOf(
   peer: ExplainStep,
-  deny: readonly JudgedPolicy[],
-  allow: readonly JudgedPolicy[],
+  deny: readonly EvaluatedPolicy[],
+  allow: readonly EvaluatedPolicy[],
 ): Pick<Explanation, "verdict" | "reason"> {
   if (peer.outcome === "refuses") {
     const by = peer.name === undefined ? "PeerAuthentication" : `PeerAuthentication ${peer.name}`;
@@ -157,8 +182,8 @@ function verdictOf(
   return { verdict: "denied", reason: noneOf(allow.map(({ policy }) => policy.policy)) };
 }
 
-const nameOf = ({ policy }: JudgedPolicy): string => `AuthorizationPolicy ${policy.policy}`;
-const matchOf = ({ outcomes }: JudgedPolicy): string =>
+const nameOf = ({ policy }: EvaluatedPolicy): string => `AuthorizationPolicy ${policy.policy}`;
+const matchOf = ({ outcomes }: EvaluatedPolicy): string =>
   `spec.rules[${outcomes.findIndex(({ is }) => is === "match")}] matches`;
 
 function noneOf(names: readonly string[]): string {
@@ -169,7 +194,7 @@ function noneOf(names: readonly string[]): string {
     : `AuthorizationPolicies ${named} do not allow it: no rule matches`;
 }
 
-function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: Question): ExplainStep {
+function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: ExplainInput): ExplainStep {
   const isRefused = mtls === "strict" && caller.identity === undefined;
   return {
     kind: "PeerAuthentication",
@@ -190,7 +215,7 @@ function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: Question): ExplainS
 }
 
 /** A policy and what each of its rules comes to. */
-interface JudgedPolicy {
+interface EvaluatedPolicy {
   readonly policy: AuthorizationRules;
   readonly action: Action;
   readonly says: string;
@@ -198,13 +223,13 @@ interface JudgedPolicy {
   readonly outcome: ExplainStep["outcome"];
 }
 
-function judge(
+function evaluate(
   policy: AuthorizationRules,
   action: Action,
-  question: Question,
+  input: ExplainInput,
   says: string = action.toUpperCase(),
-): JudgedPolicy {
-  const outcomes = policy.rules.map((rule) => ruleOutcome(rule, question, action));
+): EvaluatedPolicy {
+  const outcomes = policy.rules.map((rule) => ruleOutcome(rule, input, action));
   const has = (is: RuleOutcome["is"]): boolean => outcomes.some((one) => one.is === is);
   const decides = action === "deny" ? "refuses" : "allows";
   const outcome = has("match") ? decides : has("unknown") ? "unknown" : "no_match";
@@ -212,30 +237,30 @@ function judge(
 }
 
 /** In their order. Where there are too many to show, those that decided go first, and in each the rules that match. */
-function policySteps(judged: readonly JudgedPolicy[], question: Question): ExplainStep[] {
-  const decided = judged.filter(({ outcome }) => outcome !== "no_match");
-  const others = judged.filter(({ outcome }) => outcome === "no_match");
-  const steps = new Map<JudgedPolicy, ExplainStep>();
-  let room = SHOWN_RULES_MAX;
-  for (const one of [...decided, ...others].slice(0, SHOWN_POLICIES_MAX)) {
-    const step = policyStep(one, question, room);
-    room -= step.rules.length;
+function policySteps(evaluated: readonly EvaluatedPolicy[], input: ExplainInput): ExplainStep[] {
+  const decided = evaluated.filter(({ outcome }) => outcome !== "no_match");
+  const others = evaluated.filter(({ outcome }) => outcome === "no_match");
+  const steps = new Map<EvaluatedPolicy, ExplainStep>();
+  let rulesLeft = LISTED_RULES_MAX;
+  for (const one of [...decided, ...others].slice(0, LISTED_POLICIES_MAX)) {
+    const step = policyStep(one, input, rulesLeft);
+    rulesLeft -= step.rules.length;
     steps.set(one, step);
   }
-  return judged.flatMap((one) => steps.get(one) ?? []);
+  return evaluated.flatMap((one) => steps.get(one) ?? []);
 }
 
 function policyStep(
-  { policy, action, says, outcomes, outcome }: JudgedPolicy,
-  question: Question,
+  { policy, action, says, outcomes, outcome }: EvaluatedPolicy,
+  input: ExplainInput,
   rulesMax: number,
 ): ExplainStep {
   const indices = [...outcomes.keys()];
   const isMatch = (i: number): boolean => outcomes[i]?.is === "match";
-  const shown = [...indices.filter(isMatch), ...indices.filter((i) => !isMatch(i))];
-  const rules = shown.slice(0, rulesMax).flatMap((i) => {
+  const ordered = [...indices.filter(isMatch), ...indices.filter((i) => !isMatch(i))];
+  const rules = ordered.slice(0, rulesMax).flatMap((i) => {
     const [rule, found] = [policy.rules[i], outcomes[i]];
-    return rule && found ? traceRule(rule, `spec.rules[${i}]`, found, question) : [];
+    return rule && found ? traceRule(rule, `spec.rules[${i}]`, found, input) : [];
   });
   return {
     kind: "AuthorizationPolicy",
@@ -252,10 +277,10 @@ const isDecided = (outcome: ExplainStep["outcome"]): boolean =>
   outcome === "refuses" || outcome === "allows";
 
 /** By what each limit counts. Whether there is room is not asked: that would take a token. */
-const limitSteps = (limits: readonly RateLimit[], question: Question): ExplainStep[] =>
+const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainStep[] =>
   limits.map((limit): ExplainStep => {
     const { name, to, requests, perMs, burst } = limit;
-    const counts = to.length === 0 || to.some((one) => operationMiss(one, question) === undefined);
+    const counts = to.length === 0 || to.some((one) => operationMiss(one, input) === undefined);
     const { policy, path } = limitPath(limits, name);
     return {
       kind: "RateLimit",
@@ -266,7 +291,7 @@ const limitSteps = (limits: readonly RateLimit[], question: Question): ExplainSt
         {
           path,
           outcome: counts ? "match" : "no_match",
-          clauses: counts ? [] : operationMisses(to, question),
+          clauses: counts ? [] : operationMisses(to, input),
         },
       ],
       rulesOmitted: 0,

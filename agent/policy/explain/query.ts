@@ -2,9 +2,9 @@
 
 import { claimPathOf } from "../../api/schema/policy-values.ts";
 import type {
-  ExplainAnswer,
-  ExplainQuestion,
-  ExplainRefusal,
+  ExplainError,
+  ExplainQuery,
+  ExplainResponse,
   ExplainResult,
 } from "../../api/session/explain.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -25,70 +25,74 @@ import {
   type KnownWorkload,
 } from "./directory.ts";
 import { explain } from "./explain.ts";
-import { ALL_IS_KNOWN } from "./question.ts";
+import { ALL_IS_KNOWN } from "./explain-input.ts";
 
 /** Workloads behind one service that are explained; each may need a compile of its host. */
 export const RESULTS_MAX = 16;
 
 /** Without an agent the caller could mean any service at that port. */
-const toldBy = ({ identity }: Caller, service: string | undefined): string | undefined =>
+const serviceNamedBy = ({ identity }: Caller, service: string | undefined): string | undefined =>
   identity === undefined ? undefined : service;
 
-export function answerQuestion(
+export function explainQuery(
   directory: Directory,
-  question: ExplainQuestion,
-): Result<ExplainAnswer, ExplainRefusal> {
-  const wrong = wrongIn(question);
-  if (wrong !== undefined) return err(wrong);
-  const caller = findCaller(directory, question.from);
+  query: ExplainQuery,
+): Result<ExplainResponse, ExplainError> {
+  const problem = queryProblem(query);
+  if (problem !== undefined) return err(problem);
+  const caller = findCaller(directory, query.from);
   if (!caller.ok) return caller;
-  const target = findTarget(directory, question.to);
+  const target = findTarget(directory, query.to);
   if (!target.ok) return target;
-  const places = placesOf(directory, target.value);
-  if (places.length === 0) return err(notHere(question.to, target.value));
-  const port = calledPort(places, target.value.service, question);
+  const candidates = candidatesOf(directory, target.value);
+  if (candidates.length === 0) return err(notHere(query.to, target.value));
+  const port = calledPort(candidates, target.value.service, query);
   if (!port.ok) return port;
   const { identity, address, note } = caller.value;
-  const who: Caller = { identity, address: question.address ?? address ?? "" };
-  const told = toldBy(who, target.value.service?.host);
+  const client: Caller = { identity, address: query.address ?? address ?? "" };
+  const namedService = serviceNamedBy(client, target.value.service?.host);
   const results: ExplainResult[] = [];
-  for (const place of places) {
-    const found = inboundPort(place, target.value.service, port.value);
+  for (const candidate of candidates) {
+    const found = inboundPort(candidate, target.value.service, port.value);
     if (found === undefined) continue;
-    const request = requestOf(found, question);
+    const request = requestOf(found, query);
     if (!request.ok) return request;
-    const service = serviceOf(place, found, target.value.service);
-    const authority = question.host ?? authorityOf(directory, service, port.value);
-    const asked = {
-      caller: who,
-      destination: reachedPort(found, addressOf(directory, place), told),
+    const service = serviceOf(candidate, found, target.value.service);
+    const authority = query.host ?? authorityOf(directory, service, port.value);
+    const input = {
+      caller: client,
+      destination: reachedPort(found, addressOf(directory, candidate), namedService),
       request: request.value && { ...request.value, authority },
       service,
-      serverName: nameIn(question),
+      serverName: nameIn(query),
       notKept: ALL_IS_KNOWN,
     };
-    const { workload } = place.compiled;
-    results.push({ hosts: place.known.hosts, explanation: explain(workload, found, asked) });
+    const { workload } = candidate.compiled;
+    results.push({ hosts: candidate.known.hosts, explanation: explain(workload, found, input) });
   }
   const { epoch, version } = directory;
   const more = target.value.workloads.length - RESULTS_MAX;
   const notes = [
     ...(note === undefined ? [] : [note]),
     ...(more > 0 ? [`${more} further workloads behind it are not shown`] : []),
-    ...unseen(target.value, places),
-    ...byGateways(directory, caller.value.host, places),
+    ...unavailableNotes(target.value, candidates),
+    ...gatewayNotes(directory, caller.value.host, candidates),
   ];
   return ok({ epoch, version, results, notes });
 }
 
 /** Where callers of the mesh dial it. */
-const addressOf = ({ hosts }: Directory, { known }: Place): string | undefined =>
+const addressOf = ({ hosts }: Directory, { known }: Candidate): string | undefined =>
   hosts.find(({ name }) => known.hosts.includes(name))?.address;
 
 /** Which hosts the caller's reaches only by gateways of their network. */
-function byGateways(directory: Directory, from: string | undefined, places: readonly Place[]) {
+function gatewayNotes(
+  directory: Directory,
+  from: string | undefined,
+  candidates: readonly Candidate[],
+) {
   if (from === undefined) return [];
-  const hosts = [...new Set(places.flatMap(({ known }) => known.hosts))].slice(0, RESULTS_MAX);
+  const hosts = [...new Set(candidates.flatMap(({ known }) => known.hosts))].slice(0, RESULTS_MAX);
   return hosts.flatMap((to) => {
     const gateways = directory
       .gatewaysBetween(from, to)
@@ -98,13 +102,13 @@ function byGateways(directory: Directory, from: string | undefined, places: read
   });
 }
 
-interface Place {
+interface Candidate {
   readonly known: KnownWorkload;
   readonly compiled: CompiledWorkload;
 }
 
 /** A workload has the same policies on each of its hosts. */
-function placesOf(directory: Directory, { workloads }: KnownTarget): Place[] {
+function candidatesOf(directory: Directory, { workloads }: KnownTarget): Candidate[] {
   return workloads.slice(0, RESULTS_MAX).flatMap((known) => {
     for (const host of known.hosts) {
       const compiled = directory.compiled(host, known);
@@ -114,10 +118,10 @@ function placesOf(directory: Directory, { workloads }: KnownTarget): Place[] {
   });
 }
 
-function unseen({ workloads }: KnownTarget, places: readonly Place[]): string[] {
+function unavailableNotes({ workloads }: KnownTarget, candidates: readonly Candidate[]): string[] {
   const left = workloads
     .slice(0, RESULTS_MAX)
-    .filter((one) => !places.some(({ known }) => known === one));
+    .filter((one) => !candidates.some(({ known }) => known === one));
   const names = left.map(({ namespace, name, hosts }) => `${namespace}/${name}${onHosts(hosts)}`);
   return left.length === 0 ? [] : [`not known here: who may call ${names.slice(0, 8).join(", ")}`];
 }
@@ -125,7 +129,7 @@ function unseen({ workloads }: KnownTarget, places: readonly Place[]): string[] 
 const onHosts = (hosts: readonly string[]): string =>
   hosts.length === 0 ? "" : ` (on ${hosts.slice(0, 4).join(", ")})`;
 
-function notHere(to: string, { workloads, service }: KnownTarget): ExplainRefusal {
+function notHere(to: string, { workloads, service }: KnownTarget): ExplainError {
   if (workloads.length === 0 && service !== undefined && !isMeshHost(service))
     return {
       code: "not_here",
@@ -148,24 +152,24 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainRefusa
 
 // ---- ports
 
-const isOf = (place: Place, service: KnownService | undefined, index: number): boolean =>
-  service === undefined || place.compiled.services[index]?.host === service.host;
+const isOf = (candidate: Candidate, service: KnownService | undefined, index: number): boolean =>
+  service === undefined || candidate.compiled.services[index]?.host === service.host;
 
 /** A service's port as callers know it; of a workload also the one its app listens on. */
 function inboundPort(
-  place: Place,
+  candidate: Candidate,
   service: KnownService | undefined,
   port: number,
 ): InboundPort | undefined {
   // Of a TCP and a UDP port of one number, calls are asked about.
-  const { workload } = place.compiled;
+  const { workload } = candidate.compiled;
   const { ports: all } = workload;
   const ports = [false, true].flatMap((isUdp) =>
     all.filter(({ protocol }) => (protocol === "udp") === isUdp),
   );
   return (
     ports.find((one) =>
-      one.services.some((s) => s.port === port && isOf(place, service, s.service)),
+      one.services.some((s) => s.port === port && isOf(candidate, service, s.service)),
     ) ??
     ports.find((one) => one.appPort === port) ??
     portOf(workload, port)
@@ -175,29 +179,34 @@ function inboundPort(
 /** A port that callers may use, and how the app behind it is reached. */
 type OpenPorts = ReadonlyMap<number, InboundPort>;
 
-function openPorts(places: readonly Place[], service: KnownService | undefined): OpenPorts {
+function openPorts(candidates: readonly Candidate[], service: KnownService | undefined): OpenPorts {
   const open = new Map<number, InboundPort>();
-  for (const place of places)
-    for (const port of place.compiled.workload.ports)
+  for (const candidate of candidates)
+    for (const port of candidate.compiled.workload.ports)
       for (const one of port.services)
-        if (isOf(place, service, one.service) && !(port.protocol === "udp" && open.has(one.port)))
+        if (
+          isOf(candidate, service, one.service) &&
+          !(port.protocol === "udp" && open.has(one.port))
+        )
           open.set(one.port, port);
   return open;
 }
 
 function calledPort(
-  places: readonly Place[],
+  candidates: readonly Candidate[],
   service: KnownService | undefined,
-  { port, to, method, path }: ExplainQuestion,
-): Result<number, ExplainRefusal> {
-  const open = openPorts(places, service);
-  const isGateway = places.some(({ compiled }) => compiled.workload.selector.is === "agent");
+  { port, to, method, path }: ExplainQuery,
+): Result<number, ExplainError> {
+  const open = openPorts(candidates, service);
+  const isGateway = candidates.some(({ compiled }) => compiled.workload.selector.is === "agent");
   const none = isGateway ? "those of the Gateways that select it" : "none";
   const listed = [...open.keys()].sort((a, b) => a - b).join(", ") || none;
-  const refuse = (message: string): Result<number, ExplainRefusal> =>
+  const refuse = (message: string): Result<number, ExplainError> =>
     err({ code: "no_such_port", message, next: `its ports: ${listed}; choose one with --port` });
   if (port !== undefined) {
-    const isThere = places.some((place) => inboundPort(place, service, port) !== undefined);
+    const isThere = candidates.some(
+      (candidate) => inboundPort(candidate, service, port) !== undefined,
+    );
     return isThere ? ok(port) : refuse(`${to} has no port ${port}`);
   }
   const only = onlyPort(open, method !== undefined || path !== undefined);
@@ -219,11 +228,11 @@ function onlyPort(open: OpenPorts, isHttp: boolean): number | undefined {
 }
 
 const serviceOf = (
-  place: Place,
+  candidate: Candidate,
   port: InboundPort,
   service: KnownService | undefined,
 ): string | undefined =>
-  service?.host ?? place.compiled.services[port.services[0]?.service ?? -1]?.host;
+  service?.host ?? candidate.compiled.services[port.services[0]?.service ?? -1]?.host;
 
 /** As its callers most likely write it. */
 function authorityOf({ services }: Directory, host: string | undefined, port: number): string {
@@ -233,24 +242,24 @@ function authorityOf({ services }: Directory, host: string | undefined, port: nu
 
 // ---- the request
 
-const nameIn = ({ serverName }: ExplainQuestion): string | undefined => serverName?.toLowerCase();
+const nameIn = ({ serverName }: ExplainQuery): string | undefined => serverName?.toLowerCase();
 
 /** Undefined: a server name may be asked for there, or none is. */
-const namesNobody = (
+const serverNameError = (
   { appPort, isTls }: InboundPort,
-  { serverName }: ExplainQuestion,
-): Result<never, ExplainRefusal> | undefined =>
+  { serverName }: ExplainQuery,
+): Result<never, ExplainError> | undefined =>
   serverName === undefined || isTls === true
     ? undefined
     : err(invalid(`port ${appPort} is not of TLS: its clients name no server there`));
 
-const requestOf = (port: InboundPort, question: ExplainQuestion) =>
-  namesNobody(port, question) ?? requestAt(port, question);
+const requestOf = (port: InboundPort, query: ExplainQuery) =>
+  serverNameError(port, query) ?? requestAt(port, query);
 
 function requestAt(
   { protocol, appPort }: InboundPort,
-  { method, path, headers, host, isTcp }: ExplainQuestion,
-): Result<Omit<RequestView, "authority"> | undefined, ExplainRefusal> {
+  { method, path, headers, host, isTcp }: ExplainQuery,
+): Result<Omit<RequestView, "authority"> | undefined, ExplainError> {
   const isRequest = [method, path, headers, host].some((part) => part !== undefined);
   if (isTcp === true && isRequest)
     return err(invalid("an opaque connection has no method, path, host or headers"));
@@ -268,7 +277,7 @@ function requestAt(
 }
 
 function requestWith(
-  headers: NonNullable<ExplainQuestion["headers"]>,
+  headers: NonNullable<ExplainQuery["headers"]>,
   method = "GET",
   path = "/",
 ): Omit<RequestView, "authority"> {
@@ -291,14 +300,14 @@ const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
 /** What the agent makes of a path before policies see it (RFC 3986 6.2.2) is not done here. */
 const NOT_NORMAL = /\/\.{1,2}(?:\/|$|\?)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
 
-const invalid = (message: string): ExplainRefusal => ({
+const invalid = (message: string): ExplainError => ({
   code: "invalid_question",
   message,
   next: "`meshctl explain --help` has examples",
 });
 
-function wrongIn(question: ExplainQuestion): ExplainRefusal | undefined {
-  const { method, path, headers, address, serverName } = question;
+function queryProblem(query: ExplainQuery): ExplainError | undefined {
+  const { method, path, headers, address, serverName } = query;
   if (method !== undefined && !TOKEN.test(method)) return invalid("the method is no HTTP method");
   if (path !== undefined && (!path.startsWith("/") || NOT_NORMAL.test(path)))
     return invalid(

@@ -1,10 +1,10 @@
 // One rule in people's words: what of it failed first, what it has there, and what was asked. Bounded: policies may be of any size.
 import {
   type ClauseMiss,
+  DISPLAY_CHARS_MAX,
+  LISTED_ALTERNATIVES_MAX,
+  LISTED_PATTERNS_MAX,
   type RuleTrace,
-  SHOWN_ALTERNATIVES_MAX,
-  SHOWN_CHARS_MAX,
-  SHOWN_PATTERNS_MAX,
 } from "../../api/session/explain.ts";
 import { unreachable } from "../../base/assert.ts";
 import type {
@@ -14,45 +14,50 @@ import type {
   SourceMatch,
 } from "../authorization-rules.ts";
 import {
-  askedValue,
   barePath,
   conditionMiss,
+  conditionValue,
   operationMiss,
   type RulePart,
   type SourceClause,
   sourceMiss,
 } from "../authz/clauses.ts";
-import { fieldNotKept, isNotKept, type Question, type RuleOutcome } from "./question.ts";
+import {
+  type ExplainInput,
+  isUnrecorded,
+  type RuleOutcome,
+  unrecordedField,
+} from "./explain-input.ts";
 
 /** What failed first, as ruleMiss() says; of sources and operations what failed first in each. */
 export function traceRule(
   rule: AuthorizationRule,
   path: string,
   outcome: RuleOutcome,
-  question: Question,
+  input: ExplainInput,
 ): RuleTrace {
   switch (outcome.is) {
     case "match":
       return { path, outcome: "match", clauses: [] };
     case "unknown":
-      return { path, outcome: "unknown", clauses: notKeptClauses(rule, question) };
+      return { path, outcome: "unknown", clauses: unrecordedClauses(rule, input) };
     case "no_match":
-      return { path, outcome: "no_match", clauses: missesOf(rule, outcome.part, question) };
+      return { path, outcome: "no_match", clauses: missesOf(rule, outcome.part, input) };
     default:
       return unreachable(outcome);
   }
 }
 
-function missesOf(rule: AuthorizationRule, part: RulePart, question: Question): ClauseMiss[] {
+function missesOf(rule: AuthorizationRule, part: RulePart, input: ExplainInput): ClauseMiss[] {
   switch (part) {
     case "http":
       return [HTTP_ONLY];
     case "from":
-      return sourceMisses(rule.from, question);
+      return sourceMisses(rule.from, input);
     case "to":
-      return operationMisses(rule.to, question);
+      return operationMisses(rule.to, input);
     case "when":
-      return firstCondition(rule.when, question);
+      return firstCondition(rule.when, input);
     default:
       return unreachable(part);
   }
@@ -68,28 +73,28 @@ const HTTP_ONLY: ClauseMiss = {
 const NOT_KEPT = "a value that is not kept";
 
 /** What would decide and is not known. */
-function notKeptClauses(rule: AuthorizationRule, { notKept }: Question): ClauseMiss[] {
+function unrecordedClauses(rule: AuthorizationRule, { notKept }: ExplainInput): ClauseMiss[] {
   const operations = rule.to.flatMap((operation, i) => {
-    const name = fieldNotKept(operation, notKept);
+    const name = unrecordedField(operation, notKept);
     return name === undefined
       ? []
       : clauseMiss(`to[${i}].operation.${name}`, operation[name] ?? [], NOT_KEPT);
   });
   const conditions = rule.when.flatMap((condition, i) => {
-    if (!isNotKept(condition, notKept)) return [];
+    if (!isUnrecorded(condition, notKept)) return [];
     const name = condition.values === undefined ? "notValues" : "values";
     const path = `when[${i}].${name} of ${keyText(condition.key)}`;
     return clauseMiss(path, condition[name] ?? [], NOT_KEPT);
   });
-  return [...operations, ...conditions].slice(0, SHOWN_ALTERNATIVES_MAX);
+  return [...operations, ...conditions].slice(0, LISTED_ALTERNATIVES_MAX);
 }
 
-const sourceMisses = (from: readonly SourceMatch[], question: Question): ClauseMiss[] =>
-  from.slice(0, SHOWN_ALTERNATIVES_MAX).flatMap((source, i) => {
-    const clause = sourceMiss(source, question);
+const sourceMisses = (from: readonly SourceMatch[], input: ExplainInput): ClauseMiss[] =>
+  from.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((source, i) => {
+    const clause = sourceMiss(source, input);
     if (clause === undefined) return [];
-    const asked = askedOf({ is: SOURCE_KEYS[clause] }, question);
-    return clauseMiss(`from[${i}].source.${clause}`, source[clause] ?? [], asked);
+    const actual = actualValueOf({ is: SOURCE_KEYS[clause] }, input);
+    return clauseMiss(`from[${i}].source.${clause}`, source[clause] ?? [], actual);
   });
 
 /** What a source's fields look at, as conditions name it. */
@@ -110,27 +115,27 @@ const SOURCE_KEYS = {
   notRemoteIpBlocks: "remote.ip",
 } as const satisfies Record<SourceClause, string>;
 
-export const operationMisses = (to: readonly OperationMatch[], question: Question): ClauseMiss[] =>
-  to.slice(0, SHOWN_ALTERNATIVES_MAX).flatMap((operation, i) => {
-    const clause = operationMiss(operation, question);
+export const operationMisses = (to: readonly OperationMatch[], input: ExplainInput): ClauseMiss[] =>
+  to.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((operation, i) => {
+    const clause = operationMiss(operation, input);
     if (clause === undefined) return [];
-    const { request, destination } = question;
-    const asked = {
+    const { request, destination } = input;
+    const actual = {
       ports: String(destination.port),
       methods: request?.method ?? "",
       paths: barePath(request?.path ?? ""),
       hosts: request?.authority ?? "",
     }[positive(clause)];
-    return clauseMiss(`to[${i}].operation.${clause}`, operation[clause] ?? [], asked);
+    return clauseMiss(`to[${i}].operation.${clause}`, operation[clause] ?? [], actual);
   });
 
-function firstCondition(when: readonly ConditionMatch[], question: Question): ClauseMiss[] {
+function firstCondition(when: readonly ConditionMatch[], input: ExplainInput): ClauseMiss[] {
   for (const [i, condition] of when.entries()) {
-    const clause = conditionMiss(condition, question);
+    const clause = conditionMiss(condition, input);
     if (clause === undefined) continue;
-    if (isNotKept(condition, question.notKept)) continue;
+    if (isUnrecorded(condition, input.notKept)) continue;
     const path = `when[${i}].${clause} of ${keyText(condition.key)}`;
-    return [clauseMiss(path, condition[clause] ?? [], askedOf(condition.key, question))];
+    return [clauseMiss(path, condition[clause] ?? [], actualValueOf(condition.key, input))];
   }
   return [];
 }
@@ -140,17 +145,17 @@ function keyText(key: ConditionMatch["key"]): string {
   return key.is === "header" ? `request.headers[${key.name}]` : key.is;
 }
 
-function askedOf(key: ConditionMatch["key"], question: Question): string {
-  const value = askedValue(key, question);
+function actualValueOf(key: ConditionMatch["key"], input: ExplainInput): string {
+  const value = conditionValue(key, input);
   const isThere = value !== undefined && (value !== "" || key.is === "header");
   if (isThere) return value;
-  return key.is === "claim" && question.request?.user === undefined
-    ? NOTHING["request.auth.principal"]
-    : NOTHING[key.is];
+  return key.is === "claim" && input.request?.user === undefined
+    ? ABSENT_TEXTS["request.auth.principal"]
+    : ABSENT_TEXTS[key.is];
 }
 
 /** Said where there is nothing that a clause could look at. */
-const NOTHING: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
+const ABSENT_TEXTS: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
   header: "absent",
   "source.ip": "no known address",
   "remote.ip": "no known address",
@@ -181,13 +186,13 @@ const positive = <C extends keyof typeof POSITIVE>(clause: C): (typeof POSITIVE)
 const clauseMiss = (
   path: string,
   has: readonly (string | number)[],
-  asked: string,
+  actual: string,
 ): ClauseMiss => ({
   path,
-  has: has.slice(0, SHOWN_PATTERNS_MAX).map((one) => clipped(String(one))),
-  omitted: Math.max(0, has.length - SHOWN_PATTERNS_MAX),
-  asked: clipped(asked),
+  has: has.slice(0, LISTED_PATTERNS_MAX).map((one) => clipped(String(one))),
+  omitted: Math.max(0, has.length - LISTED_PATTERNS_MAX),
+  asked: clipped(actual),
 });
 
 const clipped = (text: string): string =>
-  text.length <= SHOWN_CHARS_MAX ? text : `${text.slice(0, SHOWN_CHARS_MAX)}…`;
+  text.length <= DISPLAY_CHARS_MAX ? text : `${text.slice(0, DISPLAY_CHARS_MAX)}…`;

@@ -11,9 +11,9 @@ import type {
   OperationMatch,
 } from "../authorization-rules.ts";
 import {
-  askedValue,
   barePath,
   conditionMiss,
+  conditionValue,
   operationMiss,
   ruleMiss,
   sourceMiss,
@@ -22,31 +22,36 @@ import { namespaceOf, principalOf } from "../authz/identity-parts.ts";
 import type { InboundPort } from "../local-workload.ts";
 import type { Caller } from "../request-view.ts";
 import {
-  fieldNotKept,
-  isNotKept,
-  type Judged,
+  type CalledWorkload,
+  type ExplainInput,
+  isUnrecorded,
   PATH,
-  type Question,
   ruleOutcome,
-} from "./question.ts";
+  unrecordedField,
+} from "./explain-input.ts";
 
-export interface Admission {
+export interface Suggestion {
   /** All of them together. */
   readonly changes: readonly PolicyChange[];
   readonly notes: readonly string[];
 }
 
 /** For a call that is refused. */
-export function whatWouldAdmit(workload: Judged, port: InboundPort, question: Question): Admission {
+export function suggestEdits(
+  workload: CalledWorkload,
+  port: InboundPort,
+  input: ExplainInput,
+): Suggestion {
   const { deny, allow, outside = [] } = workload.authorization;
   // Authorities are asked about requests alone: a connection that their policies match is refused.
-  const unasked = question.request === undefined ? outside.flatMap(({ policies }) => policies) : [];
+  const customPolicies =
+    input.request === undefined ? outside.flatMap(({ policies }) => policies) : [];
   const parts = [
-    port.mtls === "strict" && question.caller.identity === undefined
-      ? letPlaintextIn(workload, port)
+    port.mtls === "strict" && input.caller.identity === undefined
+      ? allowPlaintext(workload, port)
       : NOTHING,
-    ...[...unasked, ...deny].flatMap((policy) => exclusions(policy, question)),
-    isAllowed(allow, question) ? NOTHING : allowance(workload, question),
+    ...[...customPolicies, ...deny].flatMap((policy) => exclusions(policy, input)),
+    isAllowed(allow, input) ? NOTHING : allowance(workload, input),
   ];
   if (parts.some(({ isImpossible }) => isImpossible))
     return { changes: [], notes: parts.flatMap(({ notes = [] }) => notes) };
@@ -55,7 +60,7 @@ export function whatWouldAdmit(workload: Judged, port: InboundPort, question: Qu
     return { changes: [], notes: [`it would take ${changes.length} edits: rewrite the policies`] };
   return {
     changes,
-    notes: [...hostNotes(question.caller), ...parts.flatMap(({ notes = [] }) => notes)],
+    notes: [...hostNotes(input.caller), ...parts.flatMap(({ notes = [] }) => notes)],
   };
 }
 
@@ -74,9 +79,9 @@ interface Part {
 const NOTHING: Part = {};
 const impossible = (note: string): Part => ({ notes: [note], isImpossible: true });
 
-function isAllowed(allow: readonly AuthorizationRules[], question: Question): boolean {
+function isAllowed(allow: readonly AuthorizationRules[], input: ExplainInput): boolean {
   const matches = (rule: AuthorizationRule): boolean =>
-    ruleOutcome(rule, question, "allow").is === "match";
+    ruleOutcome(rule, input, "allow").is === "match";
   return allow.length === 0 || allow.some(({ rules }) => rules.some(matches));
 }
 
@@ -85,7 +90,7 @@ function isAllowed(allow: readonly AuthorizationRules[], question: Question): bo
 const BETTER =
   "better than to let plaintext in: give the caller an identity, by a Workload for its process on a host that joined (`meshctl token create`)";
 
-function letPlaintextIn({ name, namespace, labels }: Judged, port: InboundPort): Part {
+function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: InboundPort): Part {
   const { mtlsBy, appPort } = port;
   const notes = [BETTER];
   const base = { kind: "PeerAuthentication" } as const;
@@ -126,10 +131,10 @@ function letPlaintextIn({ name, namespace, labels }: Judged, port: InboundPort):
 
 // ---- DENY: the caller is taken out of every rule that matches
 
-function exclusions({ policy, rules }: AuthorizationRules, question: Question): Part[] {
+function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput): Part[] {
   return rules.flatMap((rule, i) => {
-    if (ruleOutcome(rule, question, "deny").is === "no_match") return [];
-    const excluded = exclusionOf(question.caller);
+    if (ruleOutcome(rule, input, "deny").is === "no_match") return [];
+    const excluded = exclusionOf(input.caller);
     if (excluded === undefined)
       return [
         impossible(`${policy} denies it, and nothing is known of the caller to except it by`),
@@ -143,7 +148,7 @@ function exclusions({ policy, rules }: AuthorizationRules, question: Question): 
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
     }
     const changes = rule.from.flatMap((source, j) =>
-      sourceMiss(source, question) === undefined
+      sourceMiss(source, input) === undefined
         ? [{ ...base, edit: "add", path: `${path}[${j}].source.${clause}`, value, widens } as const]
         : [],
     );
@@ -162,15 +167,15 @@ function exclusionOf(
 
 // ---- ALLOW: the rule that is one clause away, else a rule of its own
 
-function allowance(workload: Judged, question: Question): Part {
-  if (question.wantsOwnRule === true) return ownRule(workload, question);
+function allowance(workload: CalledWorkload, input: ExplainInput): Part {
+  if (input.wantsOwnRule === true) return ownRule(workload, input);
   const { allow } = workload.authorization;
   for (const find of [byCaller, byOperation, byCondition]) {
     for (const { policy, rules } of allow) {
       for (const [i, rule] of rules.entries()) {
         // Whatever is added, it stays a rule about HTTP.
-        if (ruleMiss(rule, question, "allow") === "http") continue;
-        const found = find(rule, question);
+        if (ruleMiss(rule, input, "allow") === "http") continue;
+        const found = find(rule, input);
         if (found === undefined) continue;
         const at = `spec.rules[${i}]`;
         const base = { kind: "AuthorizationPolicy", name: policy, edit: "add" } as const;
@@ -179,7 +184,7 @@ function allowance(workload: Judged, question: Question): Part {
       }
     }
   }
-  return ownRule(workload, question);
+  return ownRule(workload, input);
 }
 
 interface Found {
@@ -189,15 +194,15 @@ interface Found {
 }
 
 /** Everything but who calls is as the rule wants it. */
-function byCaller(rule: AuthorizationRule, question: Question): Found | undefined {
-  const isNear = ruleOutcome({ ...rule, from: [] }, question, "allow").is === "match";
-  const who = sourceOf(question.caller);
-  if (!isNear || who === undefined) return undefined;
-  const [clause, value] = who;
+function byCaller(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
+  const isNear = ruleOutcome({ ...rule, from: [] }, input, "allow").is === "match";
+  const sourceClause = sourceOf(input.caller);
+  if (!isNear || sourceClause === undefined) return undefined;
+  const [clause, value] = sourceClause;
   const at = rule.from.findIndex(
     (source) =>
       source[clause] !== undefined &&
-      sourceMiss({ ...source, [clause]: undefined }, question) === undefined,
+      sourceMiss({ ...source, [clause]: undefined }, input) === undefined,
   );
   const widens = (path: string): string => `the caller, to all that ${path} allows`;
   return at < 0
@@ -212,14 +217,14 @@ function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] 
 }
 
 /** Everything but one list of one operation is. */
-function byOperation(rule: AuthorizationRule, question: Question): Found | undefined {
-  if (ruleOutcome({ ...rule, to: [] }, question, "allow").is !== "match") return undefined;
+function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
+  if (ruleOutcome({ ...rule, to: [] }, input, "allow").is !== "match") return undefined;
   for (const [i, operation] of rule.to.entries()) {
-    const clause = operationMiss(operation, question);
+    const clause = operationMiss(operation, input);
     if (clause === undefined || !isAdditive(clause)) continue;
-    if (operationMiss({ ...operation, [clause]: undefined }, question) !== undefined) continue;
-    const value = valueFor(clause, question);
-    if (value === undefined || fieldNotKept(operation, question.notKept) !== undefined) continue;
+    if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
+    const value = valueFor(clause, input);
+    if (value === undefined || unrecordedField(operation, input.notKept) !== undefined) continue;
     const widens = (path: string): string => `all callers that ${path} names, to the same`;
     return { path: `to[${i}].operation.${clause}`, value, widens };
   }
@@ -233,7 +238,7 @@ const isAdditive = (clause: keyof OperationMatch): clause is Additive =>
 
 function valueFor(
   clause: Additive,
-  { destination, request, notKept }: Question,
+  { destination, request, notKept }: ExplainInput,
 ): string | undefined {
   switch (clause) {
     case "ports":
@@ -248,57 +253,57 @@ function valueFor(
 }
 
 /** Everything but one value of one condition is. */
-function byCondition(rule: AuthorizationRule, question: Question): Found | undefined {
-  if (ruleOutcome({ ...rule, when: [] }, question, "allow").is !== "match") return undefined;
+function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
+  if (ruleOutcome({ ...rule, when: [] }, input, "allow").is !== "match") return undefined;
   const missing = rule.when.flatMap((one, i) =>
-    conditionMiss(one, question) === undefined ? [] : [[one, i] as const],
+    conditionMiss(one, input) === undefined ? [] : [[one, i] as const],
   );
   const [first, ...more] = missing;
   if (first === undefined || more.length > 0) return undefined;
   const [condition, i] = first;
-  if (rule.when.some((one) => isNotKept(one, question.notKept))) return undefined;
-  if (conditionMiss(condition, question) !== "values") return undefined;
-  if (conditionMiss({ ...condition, values: undefined }, question) !== undefined) return undefined;
-  const value = conditionValue(condition, question);
+  if (rule.when.some((one) => isUnrecorded(one, input.notKept))) return undefined;
+  if (conditionMiss(condition, input) !== "values") return undefined;
+  if (conditionMiss({ ...condition, values: undefined }, input) !== undefined) return undefined;
+  const value = literalConditionValue(condition, input);
   const widens = (path: string): string => `all callers that ${path} names, with that value`;
   return value === undefined ? undefined : { path: `when[${i}].values`, value, widens };
 }
 
 /** Only of these: who calls, and where, has words of its own in `from` and `to`. */
-const conditionValue = ({ key }: ConditionMatch, question: Question): string | undefined =>
+const literalConditionValue = ({ key }: ConditionMatch, input: ExplainInput): string | undefined =>
   key.is === "header" || key.is === "connection.sni"
-    ? literal(askedValue(key, question))
+    ? literal(conditionValue(key, input))
     : undefined;
 
 /** A rule that says what was asked and no more. */
-function ownRule({ namespace, authorization }: Judged, question: Question): Part {
+function ownRule({ namespace, authorization }: CalledWorkload, input: ExplainInput): Part {
   const { allow } = authorization;
   const policy = (allow.find((one) => one.policy.startsWith(`${namespace}/`)) ?? allow[0])?.policy;
-  const who = sourceOf(question.caller);
-  if (policy === undefined || who === undefined)
+  const sourceClause = sourceOf(input.caller);
+  if (policy === undefined || sourceClause === undefined)
     return impossible("no line is offered: nothing is known of the caller to name it by");
-  const operation = operationOf(question);
+  const operation = operationOf(input);
   if (operation === undefined)
     return impossible(
       "no line is offered: the method or path would be read as a pattern in a policy, or is not kept",
     );
-  const [clause, value] = who;
+  const [clause, value] = sourceClause;
   const rule = { from: [{ source: { [clause]: [value] } }], to: [{ operation }] };
   const base = { kind: "AuthorizationPolicy", name: policy, edit: "add" } as const;
   const change = { ...base, path: "spec.rules", value: rule };
-  if (question.wantsOwnRule !== true) return { changes: [change] };
+  if (input.wantsOwnRule !== true) return { changes: [change] };
   const callers = clause === "ipBlocks" ? "at that address" : "with that identity";
   const note = `the rule admits every program ${callers}, to every workload that ${policy} selects`;
   return { changes: [change], notes: [note] };
 }
 
-function operationOf(question: Question): object | undefined {
-  const ports = [String(question.destination.port)];
-  if (question.request === undefined) return { ports };
-  const [method, path] = [valueFor("methods", question), valueFor("paths", question)];
+function operationOf(input: ExplainInput): object | undefined {
+  const ports = [String(input.destination.port)];
+  if (input.request === undefined) return { ports };
+  const [method, path] = [valueFor("methods", input), valueFor("paths", input)];
   return method === undefined || path === undefined
     ? undefined
-    : { methods: [method], paths: [path], ...(question.wantsOwnRule === true ? { ports } : {}) };
+    : { methods: [method], paths: [path], ...(input.wantsOwnRule === true ? { ports } : {}) };
 }
 
 /** A host reports the address, and a hostile one may report a block such as `0.0.0.0/0`. */

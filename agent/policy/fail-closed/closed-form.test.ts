@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { parseResource } from "../../api/parse-resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { closedForm } from "./closed-form.ts";
-import { Vocabulary } from "./document-reader.ts";
+import { failClosedForm } from "./closed-form.ts";
+import { Capabilities } from "./document-reader.ts";
 import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
 
 const at = (
@@ -16,8 +16,8 @@ const at = (
   metadata: { name: "x", namespace: "default" },
   spec,
 });
-const policy = (spec: unknown) => closedForm(at("AuthorizationPolicy", spec));
-const specOf = (closed: ReturnType<typeof closedForm>): Mapping => {
+const policy = (spec: unknown) => failClosedForm(at("AuthorizationPolicy", spec));
+const specOf = (closed: ReturnType<typeof failClosedForm>): Mapping => {
   const spec = closed.document?.spec;
   return isMapping(spec) ? spec : {};
 };
@@ -27,7 +27,7 @@ const A = { principals: ["lab/ns/default/sa/a"] };
 describe("a DENY rule loses what is unknown, and so matches more", () => {
   const deny = (...rules: unknown[]) => policy({ action: "DENY", rules });
   const from = (...sources: unknown[]) => ({ from: sources.map((source) => ({ source })) });
-  const cases: [what: string, rule: unknown, closed: unknown, unknown: string][] = [
+  const cases: [name: string, rule: unknown, closed: unknown, unknown: string][] = [
     [
       "an unknown clause beside a known one",
       from({ ...A, futurePrincipals: ["*"] }),
@@ -108,8 +108,8 @@ describe("a DENY rule loses what is unknown, and so matches more", () => {
     ],
     ["a rule that is none", "everybody", {}, "spec.rules[0]"],
   ];
-  for (const [what, rule, closed, unknown] of cases)
-    test(what, () => {
+  for (const [name, rule, closed, unknown] of cases)
+    test(name, () => {
       const known = from({ namespaces: ["known"] });
       const found = deny(rule, known);
       expect(specOf(found)).toEqual({ action: "DENY", rules: [closed, known] });
@@ -135,17 +135,17 @@ test("an unknown action denies what its rules match, at whoever is meant", () =>
 });
 
 test("a path template is closed for an agent that would read it as text", () => {
-  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const old = new Capabilities(ENFORCED_BY_ALL);
   const spec = { action: "DENY", rules: [{ to: [{ operation: { paths: ["/a", "/b/{*}"] } }] }] };
   expect(policy(spec).unknown).toEqual([]);
-  expect(specOf(closedForm(at("AuthorizationPolicy", spec), old))).toEqual({
+  expect(specOf(failClosedForm(at("AuthorizationPolicy", spec), old))).toEqual({
     action: "DENY",
     rules: EVERYBODY,
   });
 });
 
 test("what decides nothing is not sent to an agent that would enforce it", () => {
-  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const old = new Capabilities(ENFORCED_BY_ALL);
   const spec = { rules: [{ from: [{ source: A }] }] };
   const audit = at("AuthorizationPolicy", { ...spec, action: "AUDIT" });
   const dryRun = at("AuthorizationPolicy", spec);
@@ -154,8 +154,11 @@ test("what decides nothing is not sent to an agent that would enforce it", () =>
     metadata: { ...dryRun.metadata, annotations: { "istio.io/dry-run": "true" } },
   };
   for (const document of [audit, annotated]) {
-    expect(closedForm(document)).toEqual({ document, unknown: [] });
-    expect(closedForm(document, old)).toEqual({ document: undefined, unknown: ["spec.action"] });
+    expect(failClosedForm(document)).toEqual({ document, unknown: [] });
+    expect(failClosedForm(document, old)).toEqual({
+      document: undefined,
+      unknown: ["spec.action"],
+    });
   }
   const unsure = { action: "AUDIT", rules: [{ from: [{ source: { ...A, mood: ["good"] } }] }] };
   expect(specOf(policy(unsure))).toEqual({ action: "AUDIT", rules: [{ from: [{ source: A }] }] });
@@ -188,7 +191,7 @@ test("what is closed for a Gateway guards its clients, whatever else a target sa
   const gateway = { kind: "Gateway", group: "gateway.networking.k8s.io", name: "edge" };
   const closed = (targetRefs: unknown, more: Mapping = {}): unknown => {
     const jwtRules = [{ issuer: "a", mood: "good" }];
-    const tokens = closedForm(at("RequestAuthentication", { targetRefs, jwtRules }));
+    const tokens = failClosedForm(at("RequestAuthentication", { targetRefs, jwtRules }));
     expect(specOf(tokens)).toMatchObject({ action: "DENY", rules: EVERYBODY });
     const found = specOf(policy({ targetRefs, rules: [{}], ...more }))["targetRefs"];
     expect(specOf(tokens)["targetRefs"]).toEqual(found);
@@ -199,9 +202,9 @@ test("what is closed for a Gateway guards its clients, whatever else a target sa
   expect(closed([gateway, { kind: "ListenerSet", name: "a" }])).toEqual([gateway, {}]);
   for (const nothing of [[], "edge", [7], [{ name: "edge" }], [{ kind: "Gateway" }]])
     expect(closed(nothing)).toEqual([{}]);
-  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const old = new Capabilities(ENFORCED_BY_ALL);
   const spec = { targetRefs: [gateway], rules: [] };
-  expect(specOf(closedForm(at("AuthorizationPolicy", spec), old))).toEqual({ rules: [] });
+  expect(specOf(failClosedForm(at("AuthorizationPolicy", spec), old))).toEqual({ rules: [] });
 });
 
 test("a DENY policy whose rules cannot be found refuses everybody", () => {
@@ -219,12 +222,12 @@ test("there is no bound on rules beyond which one is not looked at", () => {
     from: [{ source: { namespaces: [`n${i}`] } }],
   }));
   const large = at("AuthorizationPolicy", { action: "DENY", rules });
-  expect(closedForm(large)).toEqual({ document: large, unknown: [] });
+  expect(failClosedForm(large)).toEqual({ document: large, unknown: [] });
 });
 
 test("an unknown mode of PeerAuthentication is STRICT", () => {
   const selector = { matchLabels: { app: "a" } };
-  const closed = closedForm(
+  const closed = failClosedForm(
     at("PeerAuthentication", {
       selector,
       mtls: { mode: "PERMISSIVE" },
@@ -250,7 +253,7 @@ test("a PeerAuthentication whose target or ports are unknown refuses callers wit
     { portLevelMtls: { "8000-9000": { mode: "STRICT" } } },
     7,
   ]) {
-    const { document } = closedForm(at("PeerAuthentication", spec));
+    const { document } = failClosedForm(at("PeerAuthentication", spec));
     expect([document?.kind, document?.spec]).toEqual([
       "AuthorizationPolicy",
       { action: "DENY", rules },
@@ -260,7 +263,7 @@ test("a PeerAuthentication whose target or ports are unknown refuses callers wit
 
 test("a RateLimit counts more and lets less pass", () => {
   const close = (limit: unknown) =>
-    specOf(closedForm(at("RateLimit", { limits: [limit] }, "ironmesh.dev/v1")))["limits"];
+    specOf(failClosedForm(at("RateLimit", { limits: [limit] }, "ironmesh.dev/v1")))["limits"];
   const limit = { name: "a", requests: 100, per: "1m" };
   const GET = { methods: ["GET"] };
   expect(close({ ...limit, to: [{ operation: { ...GET, tenants: ["x"] } }] })).toEqual([
@@ -278,7 +281,9 @@ test("a RateLimit counts more and lets less pass", () => {
 test("a kind that is unknown refuses everybody whom it may guard, unless its group guards nobody", () => {
   const selector = { matchLabels: { app: "a" } };
   for (const group of ["security.istio.io", "ironmesh.dev", "extensions.istio.io"]) {
-    const { document, unknown } = closedForm(at("Gadget", { selector, more: 1 }, `${group}/v9`));
+    const { document, unknown } = failClosedForm(
+      at("Gadget", { selector, more: 1 }, `${group}/v9`),
+    );
     expect(document).toEqual({
       ...at("AuthorizationPolicy", { selector, action: "DENY", rules: EVERYBODY }),
       metadata: {
@@ -289,18 +294,18 @@ test("a kind that is unknown refuses everybody whom it may guard, unless its gro
     });
     expect(unknown).toEqual(["kind"]);
   }
-  expect(closedForm(at("EnvoyFilter", {}, "networking.istio.io/v1")).document).toBeUndefined();
+  expect(failClosedForm(at("EnvoyFilter", {}, "networking.istio.io/v1")).document).toBeUndefined();
 });
 
 test("a version of a known kind that is unknown is read by the names that are known, and closed", () => {
   const rules = [{ from: [{ source: A }] }];
-  const closed = closedForm(at("AuthorizationPolicy", { rules }, "security.istio.io/v2"));
+  const closed = failClosedForm(at("AuthorizationPolicy", { rules }, "security.istio.io/v2"));
   expect([closed.unknown, specOf(closed)]).toEqual([["apiVersion"], { rules: [] }]);
 });
 
 test("a MeshConfig that is known in part closes the way out, or everything if it may guard more", () => {
   const closed = (spec: unknown, apiVersion = "ironmesh.dev/v1") =>
-    closedForm(at("MeshConfig", spec, apiVersion));
+    failClosedForm(at("MeshConfig", spec, apiVersion));
   const way = { outboundTrafficPolicy: { mode: "ALLOW_ANY" } };
   expect(closed(way).unknown).toEqual([]);
   const stricter = closed({ outboundTrafficPolicy: { mode: "ASK" } });
@@ -312,9 +317,10 @@ test("a MeshConfig that is known in part closes the way out, or everything if it
 });
 
 test("an agent that does not know MeshConfig leaves one out that guards no workload", () => {
-  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const first = new Capabilities(ENFORCED_BY_ALL);
   const way = { outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } };
-  const closed = (spec: unknown) => closedForm(at("MeshConfig", spec, "ironmesh.dev/v1"), first);
+  const closed = (spec: unknown) =>
+    failClosedForm(at("MeshConfig", spec, "ironmesh.dev/v1"), first);
   expect(closed(way)).toEqual({ document: undefined, unknown: ["kind"] });
   expect(specOf(closed({ ...way, more: 1 }))).toEqual({ action: "DENY", rules: EVERYBODY });
 });
@@ -326,23 +332,25 @@ test("processes that cannot be told apart get no identity", () => {
       { hosts: ["vm1"], serviceAccount: "a", process },
       "ironmesh.dev/v1",
     );
-    return specOf(closedForm({ ...document, metadata: { name, namespace: "default" } }))["process"];
+    return specOf(failClosedForm({ ...document, metadata: { name, namespace: "default" } }))[
+      "process"
+    ];
   };
-  const nobody = close({ mesosTask: "a" });
-  expect(nobody).toEqual({ user: expect.stringMatching(/^ironmesh-none\.[a-z0-9.]{1,18}$/) });
-  expect(close({ user: "a", cgroup: "b" })).toEqual(nobody);
-  expect(close({ mesosTask: "a" }, "y")).not.toEqual(nobody);
+  const noProcess = close({ mesosTask: "a" });
+  expect(noProcess).toEqual({ user: expect.stringMatching(/^ironmesh-none\.[a-z0-9.]{1,18}$/) });
+  expect(close({ user: "a", cgroup: "b" })).toEqual(noProcess);
+  expect(close({ mesosTask: "a" }, "y")).not.toEqual(noProcess);
   const spec = { hosts: ["vm1"], serviceAccount: "a", process: { user: "a" } };
-  const more = closedForm(at("Workload", { ...spec, color: "red" }, "ironmesh.dev/v1"));
+  const more = failClosedForm(at("Workload", { ...spec, color: "red" }, "ironmesh.dev/v1"));
   expect([specOf(more), more.unknown]).toEqual([spec, ["spec.color"]]);
 });
 
 test("an agent that finds no service without an address is sent no such entry, and so treats it as unknown", () => {
-  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const first = new Capabilities(ENFORCED_BY_ALL);
   const entry = (spec: Mapping) => {
     const ports = [{ number: 80, name: "http" }];
     const document = { hosts: ["a.example"], ports, ...spec };
-    return closedForm(at("ServiceEntry", document, "networking.istio.io/v1"), first);
+    return failClosedForm(at("ServiceEntry", document, "networking.istio.io/v1"), first);
   };
   const tls = [{ number: 443, name: "tls" }];
   expect(entry({})).toEqual({ document: undefined, unknown: ["spec.ports"] });
@@ -356,7 +364,7 @@ test("an agent that finds no service without an address is sent no such entry, a
 
 test("nobody is dialled in plaintext by a DestinationRule that is known in part", () => {
   const close = (spec: Mapping) =>
-    specOf(closedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));
+    specOf(failClosedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));
   const plain = { tls: { mode: "DISABLE" } };
   const mutual = { tls: { mode: "ISTIO_MUTUAL" } };
   for (const spec of [
@@ -366,9 +374,9 @@ test("nobody is dialled in plaintext by a DestinationRule that is known in part"
     { trafficPolicy: { ...plain, portLevelSettings: [{ port: { name: "web" }, ...mutual }] } },
   ])
     expect(close(spec)["trafficPolicy"]).toEqual(mutual);
-  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const first = new Capabilities(ENFORCED_BY_ALL);
   const simple = { host: "a", trafficPolicy: { tls: { mode: "SIMPLE", sni: "a.example" } } };
-  const sent = closedForm(at("DestinationRule", simple, "networking.istio.io/v1"), first);
+  const sent = failClosedForm(at("DestinationRule", simple, "networking.istio.io/v1"), first);
   expect(specOf(sent)["trafficPolicy"]).toEqual(mutual);
   const subsets = [{ name: "v1", labels: { version: "v1" }, trafficPolicy: plain, zone: "b" }];
   expect(close({ subsets })["subsets"]).toEqual([
@@ -378,7 +386,9 @@ test("nobody is dialled in plaintext by a DestinationRule that is known in part"
 
 test("a match with an unknown clause takes no request for its route, and more for an answer", () => {
   const close = (spec: Mapping) =>
-    specOf(closedForm(at("VirtualService", { hosts: ["a"], ...spec }, "networking.istio.io/v1")));
+    specOf(
+      failClosedForm(at("VirtualService", { hosts: ["a"], ...spec }, "networking.istio.io/v1")),
+    );
   const match = [{ uri: { prefix: "/a" }, cookies: { a: "b" } }, { uri: { suffix: "x" } }];
   const route = [{ destination: { host: "a" } }];
   expect(close({ http: [{ match, route }, { route }] })["http"]).toEqual([
@@ -403,7 +413,7 @@ test("closed forms are documents that every agent's schema accepts", () => {
     at("RateLimit", { limits: [{ x: 1 }] }, "ironmesh.dev/v1"),
     at("Gadget", {}, "ironmesh.dev/v1"),
   ])
-    expect(parseResource(closedForm(document).document)).toMatchObject({ ok: true });
+    expect(parseResource(failClosedForm(document).document)).toMatchObject({ ok: true });
 });
 
 test("a route by claims takes no request at an agent that does not know them", () => {
@@ -415,9 +425,9 @@ test("a route by claims takes no request at an agent that does not know them", (
     metadata: { name: "a", namespace: "default" },
     spec: { hosts: ["a"], http: [{ match: [{ headers: claims }], route: [] }] },
   };
-  expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
-  const older = new Vocabulary(all.filter((word) => !word.endsWith(".@claims")));
-  const closed = closedForm(document, older);
+  expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
+  const older = new Capabilities(all.filter((word) => !word.endsWith(".@claims")));
+  const closed = failClosedForm(document, older);
   expect(closed.unknown).toEqual(["spec.http[0].match[0].headers"]);
   expect(closed.document?.spec).toMatchObject({
     http: [{ match: [{ method: { exact: "" } }] }],
@@ -426,15 +436,15 @@ test("a route by claims takes no request at an agent that does not know them", (
 
 test("a field of a route is left out where an agent would overlook a part of it", () => {
   const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
-  const older = new Vocabulary(
+  const older = new Capabilities(
     all.filter((word) => !/(@(parts|presence|claims)|statPrefix)$/.test(word)),
   );
   const route = [{ destination: { host: "a" } }];
   const closed = (...http: object[]) => {
     const document = at("VirtualService", { hosts: ["a"], http }, "networking.istio.io/v1");
-    expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
-    const { unknown } = closedForm(document, older);
-    return [unknown, specOf(closedForm(document, older))["http"]];
+    expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
+    const { unknown } = failClosedForm(document, older);
+    return [unknown, specOf(failClosedForm(document, older))["http"]];
   };
   const retries = { attempts: 1, retryIgnorePreviousHosts: false };
   const fault = { delay: { fixedDelay: "1s", percent: 1 } };
@@ -472,8 +482,11 @@ test("a VirtualService that an agent would take for everybody's is left out", ()
   const closed = (spec: object, lacking: string) => {
     const http = [{ route: [{ destination: { host: "a" } }] }];
     const document = at("VirtualService", { ...spec, http }, "networking.istio.io/v1");
-    expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
-    return closedForm(document, new Vocabulary(all.filter((word) => !word.endsWith(lacking))));
+    expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
+    return failClosedForm(
+      document,
+      new Capabilities(all.filter((word) => !word.endsWith(lacking))),
+    );
   };
   const own = closed({ hosts: ["a"], exportTo: ["."] }, "VirtualService.exportTo.@namespaces");
   expect(own).toEqual({ document: undefined, unknown: ["spec.exportTo"] });
@@ -484,7 +497,7 @@ test("a VirtualService that an agent would take for everybody's is left out", ()
 test("a RequestAuthentication with an unknown part refuses everybody at the workloads that it may mean", () => {
   const selector = { matchLabels: { app: "orders" } };
   const of = (jwtRule: object) =>
-    closedForm({
+    failClosedForm({
       apiVersion: "security.istio.io/v1",
       kind: "RequestAuthentication",
       metadata: { name: "users", namespace: "default" },

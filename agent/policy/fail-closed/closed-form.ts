@@ -13,18 +13,23 @@ import {
   closedPeerAuthentication,
   closedRateLimit,
   closedWorkload,
-  guardsNobody,
-} from "./closed-guards.ts";
+  restrictsNoAccess,
+} from "./closed-policies.ts";
 import {
   closedDestinationRule,
   closedServiceEntry,
   closedVirtualService,
 } from "./closed-routing.ts";
 import { closedTokens } from "./closed-tokens.ts";
-import { DocumentReader, OWN_VOCABULARY, Place, type Vocabulary } from "./document-reader.ts";
-import { DRY_RUN_WORD } from "./enforced-fields.ts";
+import {
+  type Capabilities,
+  DocumentReader,
+  FieldPath,
+  OWN_CAPABILITIES,
+} from "./document-reader.ts";
+import { DRY_RUN_CAPABILITY } from "./enforced-fields.ts";
 
-export interface ClosedForm {
+export interface FailClosedForm {
   /** The document itself when all of it is known. Undefined: it guards nothing, and is left out. */
   readonly document: ResourceDocument | undefined;
   /** Paths of the parts that cannot be enforced; of many, the first. */
@@ -37,7 +42,7 @@ export const closedFor = ({ metadata }: ResourceDocument): readonly string[] =>
   metadata.annotations?.[CLOSED_FOR]?.split(", ") ?? [];
 
 /** Groups whose kinds guard no workload. A kind of any other group is taken for a guard. */
-const GROUPS_WITHOUT_GUARDS = [
+const GROUPS_WITHOUT_ACCESS_CONTROL = [
   "networking.istio.io",
   "telemetry.istio.io",
   "gateway.networking.k8s.io",
@@ -48,29 +53,34 @@ const DENY_ALL = { action: "DENY", rules: [{}] };
 const isOpen = ({ kind, spec }: ResourceDocument): boolean =>
   kind === "ConcurrencyLimit" ||
   kind === "Rollout" ||
-  (kind === "MeshConfig" && guardsNobody(spec));
+  (kind === "MeshConfig" && restrictsNoAccess(spec));
 
-export function closedForm(
+export function failClosedForm(
   document: ResourceDocument,
-  vocabulary: Vocabulary = OWN_VOCABULARY,
-): ClosedForm {
+  capabilities: Capabilities = OWN_CAPABILITIES,
+): FailClosedForm {
   const { apiVersion, kind } = document;
   const reader = new DocumentReader();
-  const place = new Place("spec", vocabulary.fieldsOf(kindOf(document)));
-  if (!vocabulary.hasKind(kind)) {
-    const isGuard = !GROUPS_WITHOUT_GUARDS.includes(groupOf(apiVersion)) && !isOpen(document);
-    const selecting = new Place("spec", vocabulary.fieldsOf("AuthorizationPolicy"));
-    const spec = isGuard && denyAll(document.spec, new DocumentReader(), selecting);
-    return told(isGuard ? asPolicy(document, spec) : undefined, ["kind"]);
+  const path = new FieldPath("spec", capabilities.fieldsOf(kindOf(document)));
+  if (!capabilities.hasKind(kind)) {
+    const restrictsAccess =
+      !GROUPS_WITHOUT_ACCESS_CONTROL.includes(groupOf(apiVersion)) && !isOpen(document);
+    const selecting = new FieldPath("spec", capabilities.fieldsOf("AuthorizationPolicy"));
+    const spec = restrictsAccess && denyAll(document.spec, new DocumentReader(), selecting);
+    return annotated(restrictsAccess ? asPolicy(document, spec) : undefined, ["kind"]);
   }
-  if (!vocabulary.hasVersion(apiVersion, kind)) reader.note(new Place("apiVersion", undefined));
-  noteStrangers(document, DOCUMENT, reader);
-  noteStrangers(document.metadata, METADATA, reader, new Place("metadata", undefined));
-  const closed = closeKind(document, reader, place);
-  return reader.count === 0 ? { document, unknown: [] } : told(closed, reader.unknown);
+  if (!capabilities.hasVersion(apiVersion, kind))
+    reader.note(new FieldPath("apiVersion", undefined));
+  noteUnknownFields(document, DOCUMENT, reader);
+  noteUnknownFields(document.metadata, METADATA, reader, new FieldPath("metadata", undefined));
+  const closed = closeKind(document, reader, path);
+  return reader.count === 0 ? { document, unknown: [] } : annotated(closed, reader.unknown);
 }
 
-function told(document: ResourceDocument | undefined, unknown: readonly string[]): ClosedForm {
+function annotated(
+  document: ResourceDocument | undefined,
+  unknown: readonly string[],
+): FailClosedForm {
   if (document === undefined) return { document, unknown };
   const { metadata } = document;
   const annotations = { ...metadata.annotations, [CLOSED_FOR]: unknown.join(", ") };
@@ -80,35 +90,35 @@ function told(document: ResourceDocument | undefined, unknown: readonly string[]
 function closeKind(
   document: ResourceDocument,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): ResourceDocument | undefined {
   const { spec } = document;
   switch (document.kind) {
     case "AuthorizationPolicy":
-      if (isSilentElsewhere(document, place)) {
-        reader.note(place.in("action"));
+      if (wouldBeWronglyEnforced(document, path)) {
+        reader.note(path.in("action"));
         return undefined;
       }
-      return { ...document, spec: closedAuthorization(spec, reader, place) };
+      return { ...document, spec: closedAuthorization(spec, reader, path) };
     case "PeerAuthentication": {
-      const closed = closedPeerAuthentication(spec, reader, place);
+      const closed = closedPeerAuthentication(spec, reader, path);
       return closed.isUnsure ? asPolicy(document, closed.spec) : { ...document, spec: closed.spec };
     }
     case "RequestAuthentication": {
-      const closed = closedTokens(spec, reader, place);
+      const closed = closedTokens(spec, reader, path);
       return closed === undefined ? document : asPolicy(document, closed);
     }
     case "RateLimit":
-      return { ...document, spec: closedRateLimit(spec, reader, place) };
+      return { ...document, spec: closedRateLimit(spec, reader, path) };
     case "ConcurrencyLimit":
-      return closedConcurrencyLimit(spec, reader, place) ? document : undefined;
+      return closedConcurrencyLimit(spec, reader, path) ? document : undefined;
     case "MeshConfig": {
-      const closed = closedMeshConfig(spec, reader, place);
+      const closed = closedMeshConfig(spec, reader, path);
       return closed === undefined ? asPolicy(document, DENY_ALL) : { ...document, spec: closed };
     }
   }
-  if (typeof spec === "object" && spec !== null) return closeRouting(document, spec, reader, place);
-  reader.note(place);
+  if (typeof spec === "object" && spec !== null) return closeRouting(document, spec, reader, path);
+  reader.note(path);
   return undefined;
 }
 
@@ -117,13 +127,13 @@ function closeRouting(
   document: ResourceDocument,
   spec: object,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): ResourceDocument | undefined {
   switch (kindOf(document)) {
     case "Workload":
-      return { ...document, spec: closedWorkload(spec, reader, place, titleOf(document)) };
+      return { ...document, spec: closedWorkload(spec, reader, path, titleOf(document)) };
     case "VirtualService":
-      return withSpec(document, closedVirtualService(spec, reader, place));
+      return withSpec(document, closedVirtualService(spec, reader, path));
     case "Gateway":
     case "KubernetesGateway":
     case "HTTPRoute":
@@ -133,20 +143,20 @@ function closeRouting(
     case "UDPRoute":
     case "ListenerSet":
     case "ReferenceGrant":
-      reader.read(spec, place);
+      reader.read(spec, path);
       // What keeps clients out may be among the unknown parts, so nobody is let in.
       return reader.count === 0 ? document : undefined;
     case "BackendTLSPolicy":
-      reader.read(spec, place);
+      reader.read(spec, path);
       return reader.count === 0 ? document : { ...document, spec: closedBackendTls(spec) };
     case "Telemetry":
     case "Rollout":
-      reader.read(spec, place);
+      reader.read(spec, path);
       return reader.count === 0 ? document : undefined;
     case "ServiceEntry":
-      return closedServiceEntry(spec, reader, place) ? undefined : document;
+      return closedServiceEntry(spec, reader, path) ? undefined : document;
     case "DestinationRule":
-      return withSpec(document, closedDestinationRule(spec, reader, place));
+      return withSpec(document, closedDestinationRule(spec, reader, path));
     default:
       return document;
   }
@@ -159,11 +169,14 @@ const closedBackendTls = (spec: object) => ({
 });
 
 /** It decides nothing, and an agent that does not know its action or annotation would enforce it. */
-function isSilentElsewhere({ metadata, spec }: ResourceDocument, { field }: Place): boolean {
+function wouldBeWronglyEnforced(
+  { metadata, spec }: ResourceDocument,
+  { field }: FieldPath,
+): boolean {
   const isAudit = isMapping(spec) && spec["action"] === "AUDIT";
   return (
-    (isAudit && field?.fields.get("action")?.words.has("AUDIT") === false) ||
-    (isDryRun(metadata.annotations) && field?.fields.has(DRY_RUN_WORD) === false)
+    (isAudit && field?.fields.get("action")?.values.has("AUDIT") === false) ||
+    (isDryRun(metadata.annotations) && field?.fields.has(DRY_RUN_CAPABILITY) === false)
   );
 }
 
@@ -181,12 +194,12 @@ const asPolicy = ({ kind, metadata }: ResourceDocument, spec: unknown): Resource
 const DOCUMENT = ["apiVersion", "kind", "metadata", "spec", "status"];
 const METADATA = ["name", "namespace", "labels", "annotations", "creationTimestamp"];
 
-function noteStrangers(
+function noteUnknownFields(
   value: object,
   known: readonly string[],
   reader: DocumentReader,
-  place?: Place,
+  path?: FieldPath,
 ): void {
   for (const name of Object.keys(value))
-    if (!known.includes(name)) reader.note(place?.in(name) ?? new Place(name, undefined));
+    if (!known.includes(name)) reader.note(path?.in(name) ?? new FieldPath(name, undefined));
 }

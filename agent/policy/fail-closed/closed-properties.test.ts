@@ -11,8 +11,8 @@ import {
   routed,
 } from "../../../test/support/policy/guarded-host.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
-import { closedForm } from "./closed-form.ts";
-import { Vocabulary } from "./document-reader.ts";
+import { failClosedForm } from "./closed-form.ts";
+import { Capabilities } from "./document-reader.ts";
 import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
 
 const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
@@ -27,7 +27,7 @@ const anAgentWithoutOneOf = (...kinds: string[]) =>
     )
     .map((lacking) => ({
       lacking,
-      vocabulary: new Vocabulary(all.filter((word) => word !== lacking)),
+      vocabulary: new Capabilities(all.filter((word) => word !== lacking)),
     }));
 
 /** Words that closed forms are written in themselves. Every agent knows them. */
@@ -44,13 +44,13 @@ const OF_CLOSED_FORMS = [
 
 interface Agent {
   readonly lacking: string;
-  readonly vocabulary: Vocabulary;
+  readonly vocabulary: Capabilities;
 }
 const closed = (documents: readonly ResourceDocument[], { lacking, vocabulary }: Agent) => {
-  const forms = documents.map((document) => closedForm(document, vocabulary));
+  const forms = documents.map((document) => failClosedForm(document, vocabulary));
   if (!OF_CLOSED_FORMS.includes(lacking))
     for (const { document } of forms)
-      expect(document && closedForm(document, vocabulary).unknown).toEqual(document && []);
+      expect(document && failClosedForm(document, vocabulary).unknown).toEqual(document && []);
   return {
     host: hostOf(forms.flatMap(({ document }) => document ?? [])),
     isPartly: forms.some(({ unknown }) => unknown.length > 0),

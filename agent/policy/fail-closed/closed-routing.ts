@@ -3,45 +3,58 @@
 
 import type { ServiceEntrySpec } from "../../api/networking/service-entry.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { isHostName, isOneAddress } from "../../api/schema/policy-values.ts";
-import { saysTls } from "../../api/schema/port-protocol.ts";
-import type { DocumentReader, Place } from "./document-reader.ts";
-import { ANYWHERE_WORD, GATEWAYS_WORD, PARTS_WORD } from "./enforced-fields.ts";
+import { isHostHeader, isOneAddress } from "../../api/schema/policy-values.ts";
+import { isTlsPort } from "../../api/schema/port-protocol.ts";
+import type { DocumentReader, FieldPath } from "./document-reader.ts";
+import {
+  GATEWAYS_CAPABILITY,
+  ORIGINAL_DST_CAPABILITY,
+  ROUTE_PARTS_CAPABILITY,
+} from "./enforced-fields.ts";
 
 /** What nothing matches: no request has an empty method, no namespace is called so, and no server name is in an empty list. */
-const NOBODY = {
+const NEVER_MATCH = {
   // Not the namespace: callers to whom no route can apply reach the service directly.
   http: { method: { exact: "" } },
   tcp: { sourceNamespace: "-" },
   tls: { sniHosts: [] },
 };
-type Protocol = keyof typeof NOBODY;
+type Protocol = keyof typeof NEVER_MATCH;
 
 /** Agents that know no gateways take every rule for one of the mesh. True: this one is not. */
-function isElsewhere({ gateways }: Mapping, reader: DocumentReader, place: Place): boolean {
-  const at = place.in("gateways");
-  if (!Array.isArray(gateways) || at.field?.fields.has(GATEWAYS_WORD) === true) return false;
+function isGatewayOnly({ gateways }: Mapping, reader: DocumentReader, path: FieldPath): boolean {
+  const at = path.in("gateways");
+  if (!Array.isArray(gateways) || at.field?.fields.has(GATEWAYS_CAPABILITY) === true) return false;
   const isForMesh = gateways.length === 0 || gateways.includes("mesh");
   if (!isForMesh) reader.note(at);
   return !isForMesh;
 }
 
 /** Callers whom it is not for, or routes that have a place in other rules alone. */
-function isForOthers(spec: unknown, known: Mapping, reader: DocumentReader, place: Place): boolean {
+function isForOthers(
+  spec: unknown,
+  known: Mapping,
+  reader: DocumentReader,
+  path: FieldPath,
+): boolean {
   if (has(spec, "exportTo") && known["exportTo"] === undefined) return true;
-  if (has(spec, "hosts") || place.in("http").field?.fields.has("delegate") === true) return false;
-  reader.note(place.in("hosts"));
+  if (has(spec, "hosts") || path.in("http").field?.fields.has("delegate") === true) return false;
+  reader.note(path.in("hosts"));
   return true;
 }
 
 /** Undefined: it holds nowhere that the agent knows. A match with an unknown clause matches nobody where its route forwards, and more where its route answers by itself. */
-export function closedVirtualService(spec: unknown, reader: DocumentReader, place: Place): unknown {
-  const known = reader.read(spec, place);
-  if (isElsewhere(known, reader, place) || isForOthers(spec, known, reader, place))
+export function closedVirtualService(
+  spec: unknown,
+  reader: DocumentReader,
+  path: FieldPath,
+): unknown {
+  const known = reader.read(spec, path);
+  if (isGatewayOnly(known, reader, path) || isForOthers(spec, known, reader, path))
     return undefined;
   const lists = (["http", "tcp", "tls"] as const).flatMap((protocol) => {
     if (known[protocol] === undefined) return [];
-    const at = place.in(protocol);
+    const at = path.in(protocol);
     const routes = Array.isArray(known[protocol]) ? known[protocol] : [undefined];
     return [[protocol, routes.map((one, i) => readRoute(one, protocol, reader, at.item(i)))]];
   });
@@ -52,16 +65,16 @@ function readRoute(
   route: unknown,
   protocol: Protocol,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): Mapping {
-  const read = reader.read(route, place);
+  const read = reader.read(route, path);
   const known: Mapping =
-    protocol === "http" ? withoutNewParts(read, reader, place) : { route: [], ...read };
+    protocol === "http" ? withoutNewParts(read, reader, path) : { route: [], ...read };
   const { match } = known;
   const isForAll = match === undefined || (Array.isArray(match) && match.length === 0);
   if (isForAll && protocol !== "tls" && isMapping(route)) return known;
-  const answers = (known["redirect"] ?? known["directResponse"]) !== undefined;
-  const at = place.in("match");
+  const respondsLocally = (known["redirect"] ?? known["directResponse"]) !== undefined;
+  const at = path.in("match");
   const matches = reader.list(match, at).map((written, i) => {
     const one = withoutStatistics(written, at);
     const before = reader.count;
@@ -70,14 +83,16 @@ function readRoute(
       reader.note(at.item(i).in("statPrefix"));
       return read;
     }
-    return answers || reader.count === before ? read : { ...read, ...NOBODY[protocol] };
+    return respondsLocally || reader.count === before
+      ? read
+      : { ...read, ...NEVER_MATCH[protocol] };
   });
-  const isUnread = !Array.isArray(match) && !answers;
-  return { ...known, match: isUnread ? [NOBODY[protocol]] : matches };
+  const isUnread = !Array.isArray(match) && !respondsLocally;
+  return { ...known, match: isUnread ? [NEVER_MATCH[protocol]] : matches };
 }
 
 /** It asks nothing of a request. */
-function withoutStatistics(match: unknown, { field }: Place): unknown {
+function withoutStatistics(match: unknown, { field }: FieldPath): unknown {
   if (!has(match, "statPrefix") || field?.fields.has("statPrefix") === true) return match;
   return { ...(match as Mapping), statPrefix: undefined };
 }
@@ -91,12 +106,12 @@ const withoutSource = (match: unknown, known: Mapping): Mapping =>
 
 /** True: it is left out, since 0.1.0 would refuse the whole version for a block of addresses, and answer 503 for a service that is wherever its
  *  clients go. What it is for then counts as unknown. */
-export function closedServiceEntry(spec: object, reader: DocumentReader, place: Place): boolean {
-  if (place.field?.fields.has(ANYWHERE_WORD) === true) return false;
+export function closedServiceEntry(spec: object, reader: DocumentReader, path: FieldPath): boolean {
+  if (path.field?.fields.has(ORIGINAL_DST_CAPABILITY) === true) return false;
   const { hosts, addresses = [], ports, resolution = "NONE" } = spec as Partial<ServiceEntrySpec>;
   const isFree = resolution === "NONE" || hosts?.some((host) => host.startsWith("*")) === true;
-  if (!addresses.every(isOneAddress)) reader.note(place.in("addresses"));
-  else if (isFree && !ports?.every(saysTls)) reader.note(place.in("ports"));
+  if (!addresses.every(isOneAddress)) reader.note(path.in("addresses"));
+  else if (isFree && !ports?.every(isTlsPort)) reader.note(path.in("ports"));
   else return false;
   return true;
 }
@@ -111,7 +126,9 @@ const hasNewEdits = (headers: unknown): boolean =>
     return [edits["set"], edits["add"]].some(
       (edit) =>
         isMapping(edit) &&
-        Object.entries(edit).some(([name, value]) => isHostName(name) || `${value}`.includes("%")),
+        Object.entries(edit).some(
+          ([name, value]) => isHostHeader(name) || `${value}`.includes("%"),
+        ),
     );
   });
 
@@ -130,11 +147,11 @@ const NEW_PARTS: Readonly<Record<string, (value: unknown) => boolean>> = {
 };
 
 /** Such a field is left out: a route that would answer by itself then leads nowhere. */
-function withoutNewParts(route: Mapping, reader: DocumentReader, place: Place): Mapping {
-  if (place.field?.fields.has(PARTS_WORD) === true) return route;
+function withoutNewParts(route: Mapping, reader: DocumentReader, path: FieldPath): Mapping {
+  if (path.field?.fields.has(ROUTE_PARTS_CAPABILITY) === true) return route;
   const names = Object.keys(route).filter((name) => NEW_PARTS[name]?.(route[name]) === true);
   if (names.length === 0) return route;
-  for (const name of names) reader.note(place.in(name));
+  for (const name of names) reader.note(path.in(name));
   return Object.fromEntries(Object.entries(route).filter(([name]) => !names.includes(name)));
 }
 
@@ -145,11 +162,11 @@ const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBu
 export function closedDestinationRule(
   spec: unknown,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): unknown {
-  const known = reader.read(spec, place);
-  readPolicy(known["trafficPolicy"], reader, place.in("trafficPolicy"));
-  const at = place.in("subsets");
+  const known = reader.read(spec, path);
+  readPolicy(known["trafficPolicy"], reader, path.in("trafficPolicy"));
+  const at = path.in("subsets");
   const subsets = known["subsets"] === undefined ? [] : reader.list(known["subsets"], at);
   const read = subsets.map((subset, i) => {
     const of = reader.read(subset, at.item(i));
@@ -165,12 +182,12 @@ export function closedDestinationRule(
   };
 }
 
-function readPolicy(policy: unknown, reader: DocumentReader, place: Place): void {
+function readPolicy(policy: unknown, reader: DocumentReader, path: FieldPath): void {
   if (policy === undefined) return;
-  const { tls, portLevelSettings } = reader.read(policy, place);
-  if (tls !== undefined) reader.read(tls, place.in("tls"));
+  const { tls, portLevelSettings } = reader.read(policy, path);
+  if (tls !== undefined) reader.read(tls, path.in("tls"));
   if (portLevelSettings === undefined) return;
-  const at = place.in("portLevelSettings");
+  const at = path.in("portLevelSettings");
   reader.list(portLevelSettings, at).forEach((one, i) => {
     const { port, tls: own } = reader.read(one, at.item(i));
     reader.read(port, at.item(i).in("port"));

@@ -72,8 +72,8 @@ test("what 0.1.0 enforces never changes: a new field belongs to those since", ()
 });
 
 test("the announcement says all that this version enforces", () => {
-  const said = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
-  expect(said.sort()).toEqual([...ENFORCED_BY_ALL, ...ENFORCED_SINCE].sort());
+  const announced = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
+  expect(announced.sort()).toEqual([...ENFORCED_BY_ALL, ...ENFORCED_SINCE].sort());
 });
 
 test("a server of 0.1.0 takes the announcement: at most 256 words of 128 characters", () => {

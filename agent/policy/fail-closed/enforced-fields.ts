@@ -1,7 +1,11 @@
 // The one list of what this version can enforce, field by field: agents announce it, closed-form.ts closes by it, and a test compares
 // it with the schemas. It names the fields that guard something; a field inside one that does not (a load balancer's) is not listed.
 // Data only, because every agent loads it when it starts.
-import { AUTHORITY_KEY, CLAIM_WORD, HEADER_WORD } from "../../api/schema/policy-values.ts";
+import {
+  AUTHORITY_KEY,
+  CLAIM_CAPABILITY,
+  HEADER_CAPABILITY,
+} from "../../api/schema/policy-values.ts";
 import type { FormName } from "./value-forms.ts";
 
 /** A field with the form of its value, or the words that it may hold: those are announced one by one. */
@@ -39,7 +43,7 @@ const CLIENT_TLS: Fields = under("tls", {
   subjectAltNames: "texts",
   insecureSkipVerify: "boolean",
 });
-const GREETINGS: Fields = { tunnel: "mapping", proxyProtocol: "mapping" };
+const PREAMBLES: Fields = { tunnel: "mapping", proxyProtocol: "mapping" };
 const TRAFFIC_POLICY: Fields = {
   ...SECTIONS,
   retryBudget: "mapping",
@@ -69,7 +73,7 @@ const FIRST: Fields = {
     ...under("rules.to.operation", OPERATION),
     ...under("rules.when", {
       key: [
-        HEADER_WORD,
+        HEADER_CAPABILITY,
         "source.ip",
         "source.namespace",
         "source.principal",
@@ -154,7 +158,7 @@ const FIRST: Fields = {
 };
 
 /** What agents announce that do not enforce a policy whose annotation says that it is a dry run. No field of a spec. */
-export const DRY_RUN_WORD = "dry-run";
+export const DRY_RUN_CAPABILITY = "dry-run";
 
 const TARGET_REF: Fields = {
   kind: ["Service", "ServiceEntry", "Gateway", "GatewayClass"],
@@ -163,36 +167,36 @@ const TARGET_REF: Fields = {
 };
 
 /** Inside a list of paths: what agents announce that read templates there. */
-export const TEMPLATE_WORD = "{*}";
+export const TEMPLATE_CAPABILITY = "{*}";
 const TEMPLATES: Fields = Object.fromEntries(
-  ["paths", "notPaths"].map((name) => [`to.operation.${name}.${TEMPLATE_WORD}`, "boolean"]),
+  ["paths", "notPaths"].map((name) => [`to.operation.${name}.${TEMPLATE_CAPABILITY}`, "boolean"]),
 );
 
 /** Among the headers of a match: what agents announce that route by claims. */
-export const CLAIMS_WORD = "@claims";
+export const ROUTE_CLAIMS_CAPABILITY = "@claims";
 
 /** The same of parameters that need only be there, in Istio's older words. */
-export const PRESENCE_WORD = "@presence";
+export const PRESENCE_CAPABILITY = "@presence";
 
 /** Inside exportTo: what agents announce that read other namespaces there than all. */
-export const NAMESPACES_WORD = "@namespaces";
+export const NAMESPACES_CAPABILITY = "@namespaces";
 /** Inside a VirtualService's `gateways`: what agents announce that know others than `mesh`. */
-export const GATEWAYS_WORD = "@names";
+export const GATEWAYS_CAPABILITY = "@names";
 
 /** Of a VirtualService's HTTP routes: what agents announce that know all parts of their fields that came after 0.1.0 (closed-routing.ts). */
-export const PARTS_WORD = "@parts";
+export const ROUTE_PARTS_CAPABILITY = "@parts";
 
 /** Of ServiceEntries: what agents announce that find services without virtual addresses on all ports, and by blocks. */
-export const ANYWHERE_WORD = "@anywhere";
+export const ORIGINAL_DST_CAPABILITY = "@anywhere";
 
 /** Since 0.1.0. A new field belongs here, and it may only narrow what the fields beside it say: an agent that does not know it
  *  leaves it out of a DENY rule. What widens them must be a new word or form of theirs (docs/decisions/0040-closed-forms.md). */
 const LATER: Fields = {
-  [`DestinationRule.exportTo.${NAMESPACES_WORD}`]: "boolean",
-  [`ServiceEntry.${ANYWHERE_WORD}`]: "boolean",
+  [`DestinationRule.exportTo.${NAMESPACES_CAPABILITY}`]: "boolean",
+  [`ServiceEntry.${ORIGINAL_DST_CAPABILITY}`]: "boolean",
   ...under("DestinationRule", {
-    ...under("trafficPolicy", GREETINGS),
-    ...under("subsets.trafficPolicy", GREETINGS),
+    ...under("trafficPolicy", PREAMBLES),
+    ...under("subsets.trafficPolicy", PREAMBLES),
     ...under("trafficPolicy", { ...CLIENT_TLS, ...under("portLevelSettings", CLIENT_TLS) }),
     "workloadSelector.matchLabels": "labels",
     ...under("subsets.trafficPolicy", { ...CLIENT_TLS, ...under("portLevelSettings", CLIENT_TLS) }),
@@ -249,7 +253,7 @@ const LATER: Fields = {
       "request.auth.principal",
       "request.auth.audiences",
       "request.auth.presenter",
-      CLAIM_WORD,
+      CLAIM_CAPABILITY,
     ],
   }),
   ...under("AuthorizationPolicy.rules", TEMPLATES),
@@ -262,17 +266,17 @@ const LATER: Fields = {
     mirrorPercent: "id",
     mirror_percent: "id",
     mirrors: "list",
-    [PARTS_WORD]: "boolean",
+    [ROUTE_PARTS_CAPABILITY]: "boolean",
   }),
   ...under("VirtualService.http.match", {
-    [`headers.${CLAIMS_WORD}`]: "boolean",
-    [`withoutHeaders.${CLAIMS_WORD}`]: "boolean",
-    [`queryParams.${PRESENCE_WORD}`]: "boolean",
+    [`headers.${ROUTE_CLAIMS_CAPABILITY}`]: "boolean",
+    [`withoutHeaders.${ROUTE_CLAIMS_CAPABILITY}`]: "boolean",
+    [`queryParams.${PRESENCE_CAPABILITY}`]: "boolean",
     statPrefix: "text",
   }),
-  [`VirtualService.gateways.${GATEWAYS_WORD}`]: "boolean",
+  [`VirtualService.gateways.${GATEWAYS_CAPABILITY}`]: "boolean",
   "VirtualService.tcp.match.sourceSubnet": "string",
-  [`VirtualService.exportTo.${NAMESPACES_WORD}`]: "boolean",
+  [`VirtualService.exportTo.${NAMESPACES_CAPABILITY}`]: "boolean",
   ...under("Gateway", { selector: "labels", servers: "gatewayServers" }),
   ...under("KubernetesGateway", {
     gatewayClassName: "text",
@@ -318,7 +322,7 @@ const LATER: Fields = {
   ...under("AuthorizationPolicy", {
     action: ["AUDIT", "CUSTOM"],
     "provider.name": "text",
-    [DRY_RUN_WORD]: "boolean",
+    [DRY_RUN_CAPABILITY]: "boolean",
     ...under("targetRefs", TARGET_REF),
   }),
 };
@@ -365,13 +369,16 @@ const KINDS_OF_EVERY_AGENT = [
 ];
 
 /** `KIND.FIELD`, or `KIND.FIELD=WORD` for each word that a field may hold. */
-const wordsOf = (fields: Fields): string[] =>
+const capabilitiesOf = (fields: Fields): string[] =>
   Object.entries(fields).flatMap(([path, form]) =>
     typeof form === "string" ? path : form.map((word) => `${path}=${word}`),
   );
 
 /** What every agent ever released enforces, whatever one claims. */
-export const ENFORCED_BY_ALL: readonly string[] = [...KINDS_OF_EVERY_AGENT, ...wordsOf(FIRST)];
+export const ENFORCED_BY_ALL: readonly string[] = [
+  ...KINDS_OF_EVERY_AGENT,
+  ...capabilitiesOf(FIRST),
+];
 const KINDS_SINCE = [
   ...["Gateway", "Sidecar", "WorkloadGroup"].flatMap((kind) =>
     ["v1", "v1beta1", "v1alpha3"].map((version) => `networking.istio.io/${version}/${kind}`),
@@ -399,14 +406,14 @@ const KINDS_SINCE = [
 /** Kinds and fields that this version enforces and 0.1.0 does not. */
 export const ENFORCED_SINCE: readonly string[] = [
   ...KINDS_SINCE,
-  ...wordsOf(LATER),
-  ...wordsOf(TELEMETRY),
+  ...capabilitiesOf(LATER),
+  ...capabilitiesOf(TELEMETRY),
 ];
 
 /** Fields that are announced as one word, because a hello holds 256. The set of a released version never changes: later fields get one of their own. */
 export const FIELD_SETS: ReadonlyMap<string, readonly string[]> = new Map([
-  ["fields@0.2.0", wordsOf(LATER)],
-  ["fields@telemetry", wordsOf(TELEMETRY)],
+  ["fields@0.2.0", capabilitiesOf(LATER)],
+  ["fields@telemetry", capabilitiesOf(TELEMETRY)],
 ]);
 
 /** What an agent of this version says in its hello. */

@@ -54,7 +54,7 @@ const isDestination = (value: unknown): boolean =>
   isMapping(value["destination"]) &&
   typeof value["destination"]["host"] === "string";
 
-const AUTHORITY = [
+const EXT_AUTHZ_FIELDS = [
   "service",
   "port",
   "timeout",
@@ -62,8 +62,8 @@ const AUTHORITY = [
   "statusOnError",
   "includeRequestBodyInCheck",
 ];
-const HTTP_AUTHORITY = [
-  ...AUTHORITY,
+const HTTP_EXT_AUTHZ_FIELDS = [
+  ...EXT_AUTHZ_FIELDS,
   "pathPrefix",
   "includeRequestHeadersInCheck",
   "includeAdditionalHeadersInCheck",
@@ -193,8 +193,8 @@ export const FORMS = {
     Object.values(value).every((text) => typeof text === "string" && /^[-\w.]*$/.test(text)),
   everybody: (value: unknown) => Array.isArray(value) && value.every((name) => name === "*"),
   match: stringMatch(1),
-  authority: onlyWith(AUTHORITY),
-  httpAuthority: onlyWith(HTTP_AUTHORITY),
+  authority: onlyWith(EXT_AUTHZ_FIELDS),
+  httpAuthority: onlyWith(HTTP_EXT_AUTHZ_FIELDS),
   gatewayServers: (value: unknown) => Array.isArray(value) && value.every(isGatewayServer),
   listeners: everyWith(
     ["name", "hostname", "port", "protocol", "tls", "allowedRoutes"],

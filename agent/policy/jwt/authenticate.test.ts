@@ -6,8 +6,8 @@ import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
 import { readRequestHead } from "../../protocol/http1/read-request.ts";
 import { compileTokenRules } from "../compile/workloads/request-authentication.ts";
 import { Authenticator } from "./authenticate.ts";
-import { KeyBook } from "./jwks-cache.ts";
-import { TokenDesk } from "./verifier.ts";
+import { JwksCache } from "./jwks-cache.ts";
+import { JwtVerifier } from "./verifier.ts";
 
 const ISSUER = "https://id.example.com";
 const NOW_MS = 1_800_000_000_000;
@@ -41,22 +41,22 @@ const sign = (claims: object, by = "ES256", header: object = {}): Promise<string
     .sign(signer(by).privateKey);
 
 let verified: number;
-let judgings: number;
+let evaluations: number;
 let wanted: string[];
 let nowMs: number;
-let book: KeyBook;
-let desk: TokenDesk;
+let jwksCache: JwksCache;
+let verifier: JwtVerifier;
 beforeEach(() => {
-  [verified, judgings, wanted, nowMs] = [0, 0, [], NOW_MS];
-  book = new KeyBook((url) => wanted.push(url));
-  desk = new TokenDesk({
-    keys: book,
+  [verified, evaluations, wanted, nowMs] = [0, 0, [], NOW_MS];
+  jwksCache = new JwksCache((url) => wanted.push(url));
+  verifier = new JwtVerifier({
+    keys: jwksCache,
     wallMs: () => nowMs,
-    verify: (...asked) => {
+    verify: (...results) => {
       verified++;
-      return verifyToken(...asked);
+      return verifyToken(...results);
     },
-    onJudging: () => void judgings++,
+    onVerifying: () => void evaluations++,
     bug: (error) => {
       throw error;
     },
@@ -71,7 +71,7 @@ const checker = (...jwtRules: JwtRule[]): Authenticator =>
       { namespace: "default", labels: {} },
       "istio-system",
     ),
-    desk,
+    verifier,
   );
 
 function headOf(fields: string, target = "/"): RequestHead {
@@ -83,11 +83,15 @@ function headOf(fields: string, target = "/"): RequestHead {
 const bearer = (token: string): string => `authorization: Bearer ${token}\r\n`;
 
 /** The user, the refusal, or undefined. Waits as the data path does. */
-async function ask(of: Authenticator, fields: string, target = "/"): Promise<string | undefined> {
+async function authenticate(
+  of: Authenticator,
+  fields: string,
+  target = "/",
+): Promise<string | undefined> {
   let found = of.check(headOf(fields, target), nowMs, false);
   if (found?.is === "held") {
     const wait = found;
-    await new Promise<void>((resolve) => wait.ask(resolve));
+    await new Promise<void>((resolve) => wait.start(resolve));
     found = of.check(headOf(fields, target), nowMs, true);
   }
   if (found === undefined) return undefined;
@@ -103,28 +107,28 @@ describe("a token", () => {
         issuer: ISSUER,
         jwks: keySet("RS256", "PS384", "ES256", "ES512", "EdDSA"),
       });
-      expect(await ask(of, bearer(await sign({ sub: by }, by)))).toBe(by);
+      expect(await authenticate(of, bearer(await sign({ sub: by }, by)))).toBe(by);
     },
   );
 
   test("that fits no key asks the loop to yield, though no signature is checked", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
-    expect(await ask(of, bearer(await sign({}, "other")))).toStartWith("401 ");
-    expect([verified, judgings]).toEqual([0, 1]);
+    expect(await authenticate(of, bearer(await sign({}, "other")))).toStartWith("401 ");
+    expect([verified, evaluations]).toEqual([0, 1]);
   });
 
   test("is verified once, and then known by all its bytes", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
-    for (let i = 0; i < 3; i++) expect(await ask(of, bearer(token))).toBe("alice");
+    for (let i = 0; i < 3; i++) expect(await authenticate(of, bearer(token))).toBe("alice");
     expect(verified).toBe(1);
     expect(of.check(headOf(bearer(token)), nowMs, false)?.is).toBe("verified");
     const [head = "", payload = "", signature = ""] = token.split(".");
     const forged = btoa(atob(payload).replace("alice", "admin")).replace(/=+$/, "");
-    expect(await ask(of, bearer(`${head}.${forged}.${signature}`))).toBe(
+    expect(await authenticate(of, bearer(`${head}.${forged}.${signature}`))).toBe(
       "401 Jwt verification fails",
     );
-    expect(await ask(of, bearer(`${head}.${forged}.${signature}`))).toBe(
+    expect(await authenticate(of, bearer(`${head}.${forged}.${signature}`))).toBe(
       "401 Jwt verification fails",
     );
     expect(verified).toBe(2);
@@ -133,27 +137,27 @@ describe("a token", () => {
   test("that many requests bring at once is verified once", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({}));
-    const all = await Promise.all(Array.from({ length: 20 }, () => ask(of, token)));
+    const all = await Promise.all(Array.from({ length: 20 }, () => authenticate(of, token)));
     expect([new Set(all), verified]).toEqual([new Set(["alice"]), 1]);
   });
 
   test("is known until it expires, and a minute for clocks that differ", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({ exp: NOW + 10 }));
-    expect(await ask(of, token)).toBe("alice");
+    expect(await authenticate(of, token)).toBe("alice");
     nowMs += 69_000;
-    expect(await ask(of, token)).toBe("alice");
+    expect(await authenticate(of, token)).toBe("alice");
     nowMs += 2_000;
-    expect(await ask(of, token)).toBe("401 Jwt is expired");
+    expect(await authenticate(of, token)).toBe("401 Jwt is expired");
     expect(verified).toBe(1);
   });
 
   test("that is not valid yet is, once it is", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({ nbf: NOW + 100 }));
-    expect(await ask(of, token)).toBe("401 Jwt not yet valid");
+    expect(await authenticate(of, token)).toBe("401 Jwt not yet valid");
     nowMs += 41_000;
-    expect(await ask(of, token)).toBe("alice");
+    expect(await authenticate(of, token)).toBe("alice");
   });
 });
 
@@ -172,16 +176,20 @@ describe("refused without a verification", () => {
       { alg: "constructor" },
       { alg: "ES256", crit: ["b64"], b64: false },
     ])
-      expect(await ask(of, bearer(`${unsigned(header)}.AAAA`))).toBe(refused);
-    expect(await ask(of, bearer(`${unsigned({ alg: "none" })}.`))).toStartWith("401 Jwt is not in");
+      expect(await authenticate(of, bearer(`${unsigned(header)}.AAAA`))).toBe(refused);
+    expect(await authenticate(of, bearer(`${unsigned({ alg: "none" })}.`))).toStartWith(
+      "401 Jwt is not in",
+    );
     expect(verified).toBe(0);
   });
 
   test("a key of another family, or for another algorithm", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("RS256") });
     const missing = "401 Jwks doesn't have key to match kid or alg from Jwt";
-    expect(await ask(of, bearer(await sign({}, "ES256", { kid: "RS256" })))).toBe(missing);
-    expect(await ask(of, bearer(`${unsigned({ alg: "PS256", kid: "RS256" })}.AAAA`))).toBe(missing);
+    expect(await authenticate(of, bearer(await sign({}, "ES256", { kid: "RS256" })))).toBe(missing);
+    expect(await authenticate(of, bearer(`${unsigned({ alg: "PS256", kid: "RS256" })}.AAAA`))).toBe(
+      missing,
+    );
     expect(verified).toBe(0);
   });
 
@@ -190,18 +198,20 @@ describe("refused without a verification", () => {
     const form =
       "401 Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections";
     for (const text of ["opaque", "a.b", "a.b.c.d", "a.b.ä", "a.b.c, Bearer d.e.f"])
-      expect([text, await ask(of, bearer(text))]).toEqual([text, form]);
-    expect(await ask(of, bearer("e30.e30.e30"))).toBe("401 Jwt header [alg] is not supported");
-    expect(await ask(of, bearer("a.b.c"))).toBe("401 Jwt header is an invalid JSON");
-    expect(await ask(of, bearer(await sign({ iss: "https://evil" })))).toBe(
+      expect([text, await authenticate(of, bearer(text))]).toEqual([text, form]);
+    expect(await authenticate(of, bearer("e30.e30.e30"))).toBe(
+      "401 Jwt header [alg] is not supported",
+    );
+    expect(await authenticate(of, bearer("a.b.c"))).toBe("401 Jwt header is an invalid JSON");
+    expect(await authenticate(of, bearer(await sign({ iss: "https://evil" })))).toBe(
       "401 Jwt issuer is not configured",
     );
     for (const aud of [undefined, "cart", ["cart", "orders2"]])
-      expect(await ask(of, bearer(await sign({ aud })))).toBe(
+      expect(await authenticate(of, bearer(await sign({ aud })))).toBe(
         "403 Audiences in Jwt are not allowed",
       );
     expect(verified).toBe(0);
-    expect(await ask(of, bearer(await sign({ aud: ["cart", "orders"] })))).toBe("alice");
+    expect(await authenticate(of, bearer(await sign({ aud: ["cart", "orders"] })))).toBe("alice");
   });
 });
 
@@ -209,21 +219,22 @@ describe("places", () => {
   test("no token passes, and so do other credentials", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     for (const fields of ["", "authorization: Basic YTpi\r\n", "authorization: Bearer\r\n"])
-      expect(await ask(of, fields)).toBeUndefined();
-    expect(await ask(of, "", "/?a=1&access_token=")).toBeUndefined();
+      expect(await authenticate(of, fields)).toBeUndefined();
+    expect(await authenticate(of, "", "/?a=1&access_token=")).toBeUndefined();
   });
 
   test("the scheme has no case, and any number of spaces behind it", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
-    expect(await ask(of, `Authorization: bearer   ${token}\r\n`)).toBe("alice");
-    expect(await ask(of, "authorization: BEARER forged\r\n")).toStartWith("401");
+    expect(await authenticate(of, `Authorization: bearer   ${token}\r\n`)).toBe("alice");
+    expect(await authenticate(of, "authorization: BEARER forged\r\n")).toStartWith("401");
   });
 
   test("a token is found behind other credentials, and behind any kind of blank", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
-    const behind = (text: string, one = "forged") => ask(of, `authorization: ${text}${one}\r\n`);
+    const behind = (text: string, one = "forged") =>
+      authenticate(of, `authorization: ${text}${one}\r\n`);
     expect(await behind("Basic YTpi, Bearer ", token)).toBe("alice");
     for (const text of ["Basic YTpi, Bearer ", "Bearer\t", "Bearer\u00a0", "Bearer \t "])
       expect([text, await behind(text)]).toEqual([text, expect.stringMatching(/^401/)]);
@@ -233,15 +244,19 @@ describe("places", () => {
   test("a query parameter is found however it is written", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
-    expect(await ask(of, "", `/?a=1&access_token=${token}`)).toBe("alice");
-    expect(await ask(of, "", `/?access%5ftoken=${token.replaceAll(".", "%2E")}&b`)).toBe("alice");
+    expect(await authenticate(of, "", `/?a=1&access_token=${token}`)).toBe("alice");
+    expect(await authenticate(of, "", `/?access%5ftoken=${token.replaceAll(".", "%2E")}&b`)).toBe(
+      "alice",
+    );
     const forms = ["%61ccess_token", "access.token", "access+token", "+access[token"];
     for (const name of [...forms, "access_token%00x", "a=1;access_token", "access_token=;b"])
-      expect([name, await ask(of, "", `/?${name}=forged`)]).toEqual([
+      expect([name, await authenticate(of, "", `/?${name}=forged`)]).toEqual([
         name,
         expect.stringMatching(/^401/),
       ]);
-    expect(await ask(of, "", "/?a=1.5&access-token=forged&accesstoken=forged")).toBeUndefined();
+    expect(
+      await authenticate(of, "", "/?a=1.5&access-token=forged&accesstoken=forged"),
+    ).toBeUndefined();
   });
 
   test("named headers, parameters and cookies take the place of the usual ones", async () => {
@@ -253,24 +268,30 @@ describe("places", () => {
       fromCookies: ["session", "my_session"],
     });
     const token = await sign({});
-    expect(await ask(of, bearer(token))).toBeUndefined();
-    expect(await ask(of, `x-jwt: Token ${token}\r\n`)).toBe("alice");
-    expect(await ask(of, `x-raw: ${token}\r\n`)).toBe("alice");
-    expect(await ask(of, "", `/?t=${token}`)).toBe("alice");
-    expect(await ask(of, `cookie: a=b; session="${token}"\r\n`)).toBe("alice");
-    expect(await ask(of, "cookie: a=b\r\ncookie: session=forged\r\n")).toStartWith("401");
-    expect(await ask(of, "cookie: a=b; my.session=forged\r\n")).toStartWith("401");
+    expect(await authenticate(of, bearer(token))).toBeUndefined();
+    expect(await authenticate(of, `x-jwt: Token ${token}\r\n`)).toBe("alice");
+    expect(await authenticate(of, `x-raw: ${token}\r\n`)).toBe("alice");
+    expect(await authenticate(of, "", `/?t=${token}`)).toBe("alice");
+    expect(await authenticate(of, `cookie: a=b; session="${token}"\r\n`)).toBe("alice");
+    expect(await authenticate(of, "cookie: a=b\r\ncookie: session=forged\r\n")).toStartWith("401");
+    expect(await authenticate(of, "cookie: a=b; my.session=forged\r\n")).toStartWith("401");
   });
 
   test("one bad token spoils the request, wherever the good one stands", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     const forged = await sign({ sub: "admin" }, "other", { kid: "ES256" });
-    expect(await ask(of, bearer(token) + bearer(forged))).toBe("401 Jwt verification fails");
-    expect(await ask(of, bearer(forged) + bearer(token))).toBe("401 Jwt verification fails");
-    expect(await ask(of, bearer(token), `/?access_token=${forged}`)).toStartWith("401");
-    expect(await ask(of, bearer(token), `/?access_token=${token}`)).toBe("alice");
-    expect(await ask(of, bearer(token).repeat(9))).toBe("401 more than 8 tokens in one request");
+    expect(await authenticate(of, bearer(token) + bearer(forged))).toBe(
+      "401 Jwt verification fails",
+    );
+    expect(await authenticate(of, bearer(forged) + bearer(token))).toBe(
+      "401 Jwt verification fails",
+    );
+    expect(await authenticate(of, bearer(token), `/?access_token=${forged}`)).toStartWith("401");
+    expect(await authenticate(of, bearer(token), `/?access_token=${token}`)).toBe("alice");
+    expect(await authenticate(of, bearer(token).repeat(9))).toBe(
+      "401 more than 8 tokens in one request",
+    );
   });
 });
 
@@ -281,79 +302,83 @@ describe("several rules", () => {
       { issuer: "a", jwks: keySet("ES256"), audiences: ["x"] },
       { issuer: "a", jwks: keySet("ES256"), audiences: ["y"], fromHeaders: [{ name: "x-jwt" }] },
     );
-    expect(await ask(of, bearer(await sign({ iss: "b" }, "other")))).toBe("alice");
-    expect(await ask(of, bearer(await sign({ iss: "b" })))).toStartWith("401");
-    expect(await ask(of, bearer(await sign({ iss: "a", aud: "y" })))).toStartWith("403");
+    expect(await authenticate(of, bearer(await sign({ iss: "b" }, "other")))).toBe("alice");
+    expect(await authenticate(of, bearer(await sign({ iss: "b" })))).toStartWith("401");
+    expect(await authenticate(of, bearer(await sign({ iss: "a", aud: "y" })))).toStartWith("403");
     const bob = await sign({ iss: "b", sub: "bob" }, "other");
     const ann = await sign({ iss: "a", sub: "ann", aud: "y" });
-    expect(await ask(of, `${bearer(bob)}x-jwt: ${ann}\r\n`)).toBe("ann");
+    expect(await authenticate(of, `${bearer(bob)}x-jwt: ${ann}\r\n`)).toBe("ann");
   });
 
   test("a rule without an issuer takes tokens of any that its keys signed", async () => {
     const of = checker({ jwks: keySet("ES256") });
-    expect(await ask(of, bearer(await sign({ iss: "anybody" })))).toBe("alice");
-    expect(await ask(of, bearer(await sign({ iss: undefined })))).toBe("alice");
+    expect(await authenticate(of, bearer(await sign({ iss: "anybody" })))).toBe("alice");
+    expect(await authenticate(of, bearer(await sign({ iss: undefined })))).toBe("alice");
   });
 });
 
 describe("keys of an issuer", () => {
   const URL = `${ISSUER}/.well-known/openid-configuration`;
-  const tell = (...names: string[]) =>
-    book.hear([{ url: URL, keys: names.map((name) => ({ ...signer(name).jwk })) }]);
+  const publishKeys = (...names: string[]) =>
+    jwksCache.update([{ url: URL, keys: names.map((name) => ({ ...signer(name).jwk })) }]);
 
   test("a token waits for the first keys, and for news when its own is not there", async () => {
     const of = checker({ issuer: ISSUER });
-    const first = ask(of, bearer(await sign({})));
+    const first = authenticate(of, bearer(await sign({})));
     expect(wanted).toEqual([URL]);
-    tell("ES256");
+    publishKeys("ES256");
     expect(await first).toBe("alice");
-    const rotated = ask(of, bearer(await sign({}, "other")));
+    const rotated = authenticate(of, bearer(await sign({}, "other")));
     await Promise.resolve();
     expect(wanted).toEqual([URL, URL]);
-    tell("ES256", "other");
+    publishKeys("ES256", "other");
     expect(await rotated).toBe("alice");
   });
 
   test("an issuer that never answered refuses, and what it refused passes once it does", async () => {
     const of = checker({ issuer: ISSUER });
     const token = bearer(await sign({}));
-    const refused = ask(of, token);
-    book.hear([{ url: URL, keys: undefined }]);
+    const refused = authenticate(of, token);
+    jwksCache.update([{ url: URL, keys: undefined }]);
     expect(await refused).toBe("401 Jwks remote fetch is failed");
-    tell("ES256");
-    expect(await ask(of, token)).toBe("alice");
+    publishKeys("ES256");
+    expect(await authenticate(of, token)).toBe("alice");
   });
 
   test("a key that is gone takes its tokens with it; one that comes leaves them", async () => {
     const of = checker({ issuer: ISSUER });
-    tell("ES256");
+    publishKeys("ES256");
     const token = bearer(await sign({}));
-    expect(await ask(of, token)).toBe("alice");
-    tell("ES256", "RS256");
-    expect([await ask(of, token), verified]).toEqual(["alice", 1]);
-    tell("RS256");
-    const after = ask(of, token);
-    tell("RS256");
+    expect(await authenticate(of, token)).toBe("alice");
+    publishKeys("ES256", "RS256");
+    expect([await authenticate(of, token), verified]).toEqual(["alice", 1]);
+    publishKeys("RS256");
+    const after = authenticate(of, token);
+    publishKeys("RS256");
     expect(await after).toBe("401 Jwks doesn't have key to match kid or alg from Jwt");
   });
 
   test("a caller that makes up tokens does not keep those of others from being verified", async () => {
     const of = checker({ issuer: ISSUER });
-    tell("ES256");
+    publishKeys("ES256");
     const bogus = await Promise.all(
       Array.from({ length: 1_100 }, (_, i) => sign({}, "ES256", { kid: `${i}` })),
     );
-    const asked = bogus.map((token) => of.check(headOf(bearer(token)), nowMs, false, "greedy")?.is);
-    expect([asked[500], asked.at(-1)]).toEqual(["held", "too_many"]);
-    expect(await ask(of, bearer(await sign({})))).toBe("alice");
+    const results = bogus.map(
+      (token) => of.check(headOf(bearer(token)), nowMs, false, "greedy")?.is,
+    );
+    expect([results[500], results.at(-1)]).toEqual(["held", "too_many"]);
+    expect(await authenticate(of, bearer(await sign({})))).toBe("alice");
   });
 
   test("a key or a token without a name may be any of its kind", async () => {
     const { kid: _, ...nameless } = signer("ES256").jwk;
     const jwks = JSON.stringify({ keys: [signer("other").jwk, nameless] });
-    expect(await ask(checker({ issuer: ISSUER, jwks }), bearer(await sign({})))).toBe("alice");
+    expect(await authenticate(checker({ issuer: ISSUER, jwks }), bearer(await sign({})))).toBe(
+      "alice",
+    );
     const plain = await sign({}, "other", { kid: undefined });
-    expect(await ask(checker({ issuer: ISSUER, jwks }), bearer(plain))).toBe("alice");
+    expect(await authenticate(checker({ issuer: ISSUER, jwks }), bearer(plain))).toBe("alice");
   });
 });
 
@@ -361,7 +386,7 @@ describe("what the app is told", () => {
   const outputOf = async (rule: JwtRule, claims: object) => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), ...rule });
     const token = bearer(await sign(claims));
-    await ask(of, token);
+    await authenticate(of, token);
     const found = of.check(headOf(token), nowMs, false);
     return found?.is === "verified" ? new TextDecoder().decode(found.outputBytes) : found?.is;
   };
@@ -382,8 +407,8 @@ describe("what the app is told", () => {
   });
 
   test("the payload as it was signed, and no more than fits", async () => {
-    const told = await outputOf({ outputPayloadToHeader: "x-jwt" }, {});
-    expect(JSON.parse(atob(told?.slice("x-jwt: ".length).trim() ?? ""))).toMatchObject({
+    const output = await outputOf({ outputPayloadToHeader: "x-jwt" }, {});
+    expect(JSON.parse(atob(output?.slice("x-jwt: ".length).trim() ?? ""))).toMatchObject({
       sub: "alice",
     });
     expect(await outputOf({ outputPayloadToHeader: "x-jwt" }, { a: "x".repeat(9_000) })).toBe(

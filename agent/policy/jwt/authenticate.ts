@@ -2,10 +2,10 @@
 // must satisfy one of the rules that look there. Of several valid ones the first names the end user, by order of the rules.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import { bytesOf, readLatin1 } from "../../base/bytes.ts";
-import type { TokenPlace, TokenRule } from "../jwt-rules.ts";
+import type { TokenLocation, TokenRule } from "../jwt-rules.ts";
 import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./token-locations.ts";
-import type { JudgedToken, RefusedToken, VerifiedToken } from "./validate.ts";
-import type { TokenDesk } from "./verifier.ts";
+import type { RefusedToken, TokenResult, VerifiedToken } from "./validate.ts";
+import type { JwtVerifier } from "./verifier.ts";
 
 /** Some token is not known yet. The request is to be decided again after `ask` called back, or when it is due. */
 export class TokenWait {
@@ -19,9 +19,9 @@ export class TokenWait {
     this.withinMs = withinMs;
   }
 
-  ask(goOn: () => void): void {
+  start(resume: () => void): void {
     void Promise.all(this.#waits).then(() => {
-      if (this.#isWaiting) goOn();
+      if (this.#isWaiting) resume();
     });
   }
   cancel(): void {
@@ -37,8 +37,8 @@ export interface TooManyTokens {
 /** Undefined: the request has no token. */
 export type Authentication = VerifiedToken | RefusedToken | TokenWait | TooManyTokens | undefined;
 
-interface Place {
-  readonly at: TokenPlace;
+interface LocationRules {
+  readonly at: TokenLocation;
   /** Of a header: lower case. */
   readonly prefix: Uint8Array;
   readonly rules: readonly TokenRule[];
@@ -60,8 +60,8 @@ const VERIFY_MS = 1_000;
 
 export class Authenticator {
   readonly rules: readonly TokenRule[];
-  readonly #places: readonly Place[];
-  readonly #desk: TokenDesk;
+  readonly #locations: readonly LocationRules[];
+  readonly #verifier: JwtVerifier;
   readonly #withinMs: number;
   /** Of the request at hand. */
   #found: VerifiedToken | undefined;
@@ -70,10 +70,10 @@ export class Authenticator {
   #count = 0;
   #caller = "";
 
-  constructor(rules: readonly TokenRule[], desk: TokenDesk) {
+  constructor(rules: readonly TokenRule[], verifier: JwtVerifier) {
     this.rules = rules;
-    this.#desk = desk;
-    this.#places = placesOf(rules, desk);
+    this.#verifier = verifier;
+    this.#locations = locationsOf(rules, verifier);
     this.#withinMs =
       VERIFY_MS + Math.max(0, ...rules.map(({ keys }) => (keys.is === "url" ? keys.timeoutMs : 0)));
   }
@@ -84,7 +84,7 @@ export class Authenticator {
     this.#found = undefined;
     this.#refused = undefined;
     this.#count = 0;
-    for (const place of this.#places) this.#look(place, head, wallMs);
+    for (const location of this.#locations) this.#checkLocation(location, head, wallMs);
     if (this.#refused !== undefined) {
       this.#waits = [];
       return this.#refused;
@@ -95,48 +95,49 @@ export class Authenticator {
     return hasWaited ? OVERDUE : new TokenWait(waits, this.#withinMs);
   }
 
-  #look(place: Place, head: TokenHead, wallMs: number): void {
-    const { at } = place;
+  #checkLocation(location: LocationRules, head: TokenHead, wallMs: number): void {
+    const { at } = location;
     if (at.is === "header") {
       for (let i = head.find(at.name); i >= 0; i = head.find(at.name, i + 1))
-        this.#lookInField(place, head, i, wallMs);
+        this.#checkField(location, head, i, wallMs);
     } else if (at.is === "param") {
       if (head.queryEnd === head.queryStart) return;
       for (const { token } of paramsNamed(head.query, at.name))
-        this.#lookAtText(place, token, wallMs);
-    } else for (const token of cookiesNamed(head, at.name)) this.#lookAtText(place, token, wallMs);
+        this.#checkText(location, token, wallMs);
+    } else
+      for (const token of cookiesNamed(head, at.name)) this.#checkText(location, token, wallMs);
   }
 
-  #lookInField(place: Place, head: TokenHead, index: number, wallMs: number): void {
+  #checkField(location: LocationRules, head: TokenHead, index: number, wallMs: number): void {
     const { bytes, fields } = head;
     const end = fields[index * 4 + 3] as number;
-    const start = tokenStart(bytes, fields[index * 4 + 2] as number, end, place.prefix);
+    const start = tokenStart(bytes, fields[index * 4 + 2] as number, end, location.prefix);
     if (start >= end) return;
-    const known = this.#judge(place, bytes, start, end, wallMs);
+    const known = this.#checkToken(location, bytes, start, end, wallMs);
     if (known?.is === "verified" && known.rule.isForwarded !== true) head.dropField(index);
   }
 
-  #lookAtText(place: Place, token: string, wallMs: number): void {
+  #checkText(location: LocationRules, token: string, wallMs: number): void {
     const bytes = bytesOf(token);
-    this.#judge(place, bytes, 0, bytes.length, wallMs);
+    this.#checkToken(location, bytes, 0, bytes.length, wallMs);
   }
 
   /** Undefined: it is not known yet. */
-  #judge(
-    place: Place,
+  #checkToken(
+    location: LocationRules,
     bytes: Uint8Array,
     start: number,
     end: number,
     wallMs: number,
-  ): JudgedToken | TooManyTokens | undefined {
+  ): TokenResult | TooManyTokens | undefined {
     if (++this.#count > TOKENS_MAX) {
       this.#refused ??= MANY_IN_ONE;
       return MANY_IN_ONE;
     }
-    const { owner, rules } = place;
+    const { owner, rules } = location;
     const known =
-      this.#desk.find(bytes, start, end, owner, wallMs) ??
-      this.#desk.judge(readLatin1(bytes, start, end), rules, owner, this.#caller) ??
+      this.#verifier.find(bytes, start, end, owner, wallMs) ??
+      this.#verifier.verify(readLatin1(bytes, start, end), rules, owner, this.#caller) ??
       TOO_MANY;
     if (known instanceof Promise) {
       this.#waits.push(known);
@@ -150,12 +151,12 @@ export class Authenticator {
   /** Tokens in the query that the app is not to get, the last first: to be cut out once the request was checked and is decided. */
   paramsToCut(head: TokenHead, wallMs: number): readonly FoundParam[] {
     if (head.queryEnd === head.queryStart) return NO_PARAMS;
-    const found = this.#places.flatMap(({ at, owner }) =>
+    const found = this.#locations.flatMap(({ at, owner }) =>
       at.is !== "param"
         ? []
         : paramsNamed(head.query, at.name).filter(({ token }) => {
             const bytes = bytesOf(token);
-            const known = this.#desk.find(bytes, 0, bytes.length, owner, wallMs);
+            const known = this.#verifier.find(bytes, 0, bytes.length, owner, wallMs);
             return known?.is !== "verified" || known.rule.isForwarded !== true;
           }),
     );
@@ -168,19 +169,19 @@ export class Authenticator {
 }
 
 /** Rules that look at the same place are asked together. */
-function placesOf(rules: readonly TokenRule[], desk: TokenDesk): Place[] {
-  const byPlace = new Map<string, { at: TokenPlace; rules: TokenRule[] }>();
+function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): LocationRules[] {
+  const byLocation = new Map<string, { at: TokenLocation; rules: TokenRule[] }>();
   for (const rule of rules)
     for (const at of rule.from) {
       const name = JSON.stringify(at);
-      const there = byPlace.get(name);
-      if (there === undefined) byPlace.set(name, { at, rules: [rule] });
+      const there = byLocation.get(name);
+      if (there === undefined) byLocation.set(name, { at, rules: [rule] });
       else if (!there.rules.includes(rule)) there.rules.push(rule);
     }
-  return [...byPlace.values()].map((place) => ({
-    ...place,
-    prefix: bytesOf(place.at.is === "header" ? place.at.prefix : ""),
-    owner: desk.newOwner(),
+  return [...byLocation.values()].map((location) => ({
+    ...location,
+    prefix: bytesOf(location.at.is === "header" ? location.at.prefix : ""),
+    owner: verifier.newOwner(),
   }));
 }
 

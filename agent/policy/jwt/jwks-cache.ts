@@ -3,7 +3,7 @@ import { type PublicKey, parseKeySet } from "../../api/security/jwks.ts";
 import type { KeySource } from "../jwt-rules.ts";
 
 /** What all threads are told of one URL, each time somebody asked for news and each time it changed. */
-export interface ToldKeys {
+export interface JwksUpdate {
   readonly url: string;
   /** Undefined: it never answered. */
   readonly keys: readonly PublicKey[] | undefined;
@@ -16,7 +16,7 @@ export class IssuerKeys {
   /** Counts changes: what was refused for want of a key may pass since. */
   changes = 0;
   /** Counts those by which a key went away: what it signed is not valid any more. */
-  losses = 0;
+  removals = 0;
   #waiting: (() => void)[] = [];
 
   constructor(keys?: readonly PublicKey[]) {
@@ -24,11 +24,11 @@ export class IssuerKeys {
   }
 
   /** `then` is called when the source was asked again, whatever came of it. */
-  onNews(then: () => void): void {
+  onRefresh(then: () => void): void {
     this.#waiting.push(then);
   }
 
-  hear(keys: readonly PublicKey[] | undefined): void {
+  update(keys: readonly PublicKey[] | undefined): void {
     if (keys !== undefined) this.#use(keys);
     for (const then of this.#waiting.splice(0)) then();
   }
@@ -40,34 +40,34 @@ export class IssuerKeys {
     if (!isLost && this.keys !== undefined && before.length === now.length) return;
     this.keys = keys;
     this.changes++;
-    if (isLost) this.losses++;
+    if (isLost) this.removals++;
   }
 }
 
 /** All sources of one thread. */
-export class KeyBook {
+export class JwksCache {
   readonly #byUrl = new Map<string, IssuerKeys>();
   readonly #inline = new Map<string, IssuerKeys>();
-  readonly #ask: (url: string) => void;
+  readonly #requestKeys: (url: string) => void;
 
   /** `ask`: for keys of that URL, newer ones than are here. It is answered by hear(), always. */
-  constructor(ask: (url: string) => void) {
-    this.#ask = ask;
+  constructor(requestKeys: (url: string) => void) {
+    this.#requestKeys = requestKeys;
   }
 
   of(source: KeySource): IssuerKeys {
-    const [book, name] =
+    const [bySource, name] =
       source.is === "url" ? [this.#byUrl, source.url] : [this.#inline, source.keySet];
-    let found = book.get(name);
+    let found = bySource.get(name);
     if (found === undefined) {
       found = new IssuerKeys(source.is === "url" ? undefined : (parseKeySet(name) ?? []));
-      book.set(name, found);
+      bySource.set(name, found);
     }
     return found;
   }
 
-  hear(told: readonly ToldKeys[]): void {
-    for (const { url, keys } of told) this.of({ is: "url", url, timeoutMs: 0 }).hear(keys);
+  update(updates: readonly JwksUpdate[]): void {
+    for (const { url, keys } of updates) this.of({ is: "url", url, timeoutMs: 0 }).update(keys);
   }
 
   /** Resolves when the source was asked again. Inline keys have no news. */
@@ -75,19 +75,19 @@ export class KeyBook {
     if (source.is === "inline") return;
     const keys = this.of(source);
     await new Promise<void>((resolve) => {
-      keys.onNews(resolve);
-      this.#ask(source.url);
+      keys.onRefresh(resolve);
+      this.#requestKeys(source.url);
     });
   }
 
   /** Only these are in use any more. */
-  keep(sources: readonly KeySource[]): void {
+  retain(sources: readonly KeySource[]): void {
     const urls = new Set(sources.map((one) => (one.is === "url" ? one.url : "")));
     const sets = new Set(sources.map((one) => (one.is === "inline" ? one.keySet : "")));
     for (const [url, keys] of this.#byUrl)
       if (!urls.has(url)) {
         this.#byUrl.delete(url);
-        keys.hear(undefined);
+        keys.update(undefined);
       }
     for (const set of this.#inline.keys()) if (!sets.has(set)) this.#inline.delete(set);
   }

@@ -4,7 +4,7 @@ import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isTokenAlgorithm } from "../../api/security/jwks.ts";
 import type { Claims } from "../end-user.ts";
 
-export interface ReadToken {
+export interface ParsedToken {
   readonly text: string;
   readonly algorithm: string;
   readonly keyId: string | undefined;
@@ -24,7 +24,7 @@ export const TOKEN_CHARS_MAX = 32 * 1024;
 const FORM = /^([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)$/;
 
 /** The token, or why it is none. */
-export function readToken(text: string): ReadToken | string {
+export function readToken(text: string): ParsedToken | string {
   const [, head = "", payload = ""] =
     (text.length <= TOKEN_CHARS_MAX ? FORM.exec(text) : null) ?? [];
   if (head === "")

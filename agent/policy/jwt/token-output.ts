@@ -2,14 +2,17 @@
 import { bytesOf } from "../../base/bytes.ts";
 import { claimAt } from "../end-user.ts";
 import type { TokenRule } from "../jwt-rules.ts";
-import type { ReadToken } from "./parse.ts";
+import type { ParsedToken } from "./parse.ts";
 
 export type OutputField = readonly [lowerCaseName: string, value: string];
 
 /** What a head has room for, beside what else is said of a caller. */
 export const OUTPUT_BYTES_MAX = 7_000;
 
-export function outputOf({ claims, payload }: ReadToken, rule: TokenRule): readonly OutputField[] {
+export function outputOf(
+  { claims, payload }: ParsedToken,
+  rule: TokenRule,
+): readonly OutputField[] {
   const { payloadHeader, claimHeaders = [] } = rule;
   const fields: OutputField[] = payloadHeader === undefined ? [] : [[payloadHeader, payload]];
   for (const { header, claim } of claimHeaders) {

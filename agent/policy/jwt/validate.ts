@@ -3,8 +3,8 @@
 import { keysFor, type PublicKey } from "../../api/security/jwks.ts";
 import type { EndUser } from "../end-user.ts";
 import { bareAudience, type TokenRule } from "../jwt-rules.ts";
-import type { IssuerKeys, KeyBook } from "./jwks-cache.ts";
-import { type ReadToken, readToken } from "./parse.ts";
+import type { IssuerKeys, JwksCache } from "./jwks-cache.ts";
+import { type ParsedToken, readToken } from "./parse.ts";
 import { fieldBytes, OUTPUT_BYTES_MAX, type OutputField, outputOf } from "./token-output.ts";
 
 export interface VerifiedToken extends EndUser {
@@ -15,7 +15,7 @@ export interface VerifiedToken extends EndUser {
   readonly untilMs: number;
   readonly keys: IssuerKeys;
   /** The keys' losses when it was verified: with another number, its own may be gone. */
-  readonly losses: number;
+  readonly removals: number;
 }
 
 export interface RefusedToken {
@@ -29,17 +29,17 @@ export interface RefusedToken {
   readonly changes?: number | undefined;
 }
 
-export type JudgedToken = VerifiedToken | RefusedToken;
+export type TokenResult = VerifiedToken | RefusedToken;
 
 /** A token that only its signature can prove. */
-export interface Claimed {
+export interface UnverifiedToken {
   readonly is: "claimed";
-  readonly token: ReadToken;
+  readonly token: ParsedToken;
   readonly rules: readonly TokenRule[];
 }
 
-export interface JudgeDeps {
-  readonly keys: KeyBook;
+export interface VerifyDeps {
+  readonly keys: JwksCache;
   /** Unix milliseconds. */
   wallMs(): number;
   /** False for whatever is wrong with it. Never rejects. */
@@ -58,11 +58,11 @@ const refused = (reason: string, status: RefusedToken["status"] = 401, untilMs =
   ({ is: "refused", status, reason, untilMs }) as const;
 
 /** `rules`: those that look where it stood. */
-export function claimOf(
+export function precheckToken(
   text: string,
   rules: readonly TokenRule[],
   wallMs: number,
-): Claimed | RefusedToken {
+): UnverifiedToken | RefusedToken {
   const token = readToken(text);
   if (typeof token === "string") return refused(token);
   const ofIssuer = rules.filter(({ issuer }) => issuer === undefined || issuer === token.issuer);
@@ -78,23 +78,30 @@ export function claimOf(
   return { is: "claimed", token, rules: forUs };
 }
 
-export async function judge({ token, rules }: Claimed, deps: JudgeDeps): Promise<JudgedToken> {
+export async function verifyToken(
+  { token, rules }: UnverifiedToken,
+  deps: VerifyDeps,
+): Promise<TokenResult> {
   let failed: RefusedToken | undefined;
   for (const rule of rules) {
-    const found = await judgeBy(rule, token, deps);
+    const found = await verifyWithRule(rule, token, deps);
     if (found.is === "verified") return found;
     failed ??= found;
   }
   return failed ?? refused("Jwt issuer is not configured");
 }
 
-async function judgeBy(rule: TokenRule, token: ReadToken, deps: JudgeDeps): Promise<JudgedToken> {
-  const { keys: book, verify, wallMs } = deps;
-  const keys = book.of(rule.keys);
+async function verifyWithRule(
+  rule: TokenRule,
+  token: ParsedToken,
+  deps: VerifyDeps,
+): Promise<TokenResult> {
+  const { keys: jwks, verify, wallMs } = deps;
+  const keys = jwks.of(rule.keys);
   const find = () => keysFor(keys.keys ?? [], token.algorithm, token.keyId);
-  if (find().length === 0) await book.renew(rule.keys);
+  if (find().length === 0) await jwks.renew(rule.keys);
   const candidates = find().slice(0, KEYS_TRIED_MAX);
-  const { changes, losses } = keys;
+  const { changes, removals } = keys;
   if (candidates.length === 0)
     return {
       ...refused(
@@ -110,31 +117,39 @@ async function judgeBy(rule: TokenRule, token: ReadToken, deps: JudgeDeps): Prom
   for (const key of candidates) {
     if (!(await verify(token.text, token.algorithm, key))) continue;
     // A key went away meanwhile: it may be this one.
-    if (keys.losses !== losses) return judgeBy(rule, token, deps);
-    return accept(rule, token, keys, losses);
+    if (keys.removals !== removals) return verifyWithRule(rule, token, deps);
+    return accept(rule, token, keys, removals);
   }
   return { ...refused("Jwt verification fails"), keys, changes };
 }
 
-function accept(rule: TokenRule, token: ReadToken, keys: IssuerKeys, losses: number): JudgedToken {
+function accept(
+  rule: TokenRule,
+  token: ParsedToken,
+  keys: IssuerKeys,
+  removals: number,
+): TokenResult {
   const output = outputOf(token, rule);
   const outputBytes = fieldBytes(output);
   if (outputBytes.length > OUTPUT_BYTES_MAX)
     return refused("Jwt has more claims than fit into the headers that are asked for", 431);
   return {
     is: "verified",
-    claims: inWords(token, rule),
+    claims: withSplitClaims(token, rule),
     rule,
     output,
     outputBytes,
     untilMs: token.expiresMs + CLOCK_SKEW_MS,
     keys,
-    losses,
+    removals,
   };
 }
 
 /** Claims of several words become lists. */
-function inWords({ claims }: ReadToken, { wordClaims }: TokenRule): EndUser["claims"] {
+function withSplitClaims(
+  { claims }: ParsedToken,
+  { spaceDelimitedClaims: wordClaims }: TokenRule,
+): EndUser["claims"] {
   const lists = wordClaims.flatMap((name) => {
     const value = Object.hasOwn(claims, name) ? claims[name] : undefined;
     return typeof value === "string" ? [[name, value.split(" ").filter(Boolean)] as const] : [];

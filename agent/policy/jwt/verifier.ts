@@ -1,20 +1,20 @@
 // One thread's knowledge of tokens: what was judged, and what is being judged. A token is verified once, however many requests bring it.
-import { SharedRoom } from "../../base/dynamic-quota.ts";
+import { DynamicQuota } from "../../base/dynamic-quota.ts";
 import type { TokenRule } from "../jwt-rules.ts";
 import { TokenCache } from "./token-cache.ts";
 import {
-  claimOf,
-  type JudgeDeps,
-  type JudgedToken,
-  judge,
+  precheckToken,
   type RefusedToken,
+  type TokenResult,
   type VerifiedToken,
+  type VerifyDeps,
+  verifyToken,
 } from "./validate.ts";
 
-export interface TokenDeskDeps extends JudgeDeps {
+export interface JwtVerifierDeps extends VerifyDeps {
   bug(error: unknown): void;
   /** A verdict waits for promise callbacks, which run only when the caller's event loop yields. */
-  onJudging?(): void;
+  onVerifying?(): void;
 }
 
 /** For each thread; tokens have 1 or 2 KB. */
@@ -22,17 +22,17 @@ const GOOD_BYTES_MAX = 8 * 1024 * 1024;
 const BAD_BYTES_MAX = 1024 * 1024;
 /** Tokens under verification at once. Verifying takes some 50 us, so that only issuers that do not answer ever let so many gather. Callers share this room,
  *  or one that makes up tokens would keep the others' from being verified. */
-const JUDGING_MAX = 1_024;
+const IN_FLIGHT_MAX = 1_024;
 
-export class TokenDesk {
-  readonly #deps: TokenDeskDeps;
+export class JwtVerifier {
+  readonly #deps: JwtVerifierDeps;
   readonly #good = new TokenCache<VerifiedToken>(GOOD_BYTES_MAX);
   readonly #bad = new TokenCache<RefusedToken>(BAD_BYTES_MAX);
-  readonly #judging = new Map<string, Promise<void>>();
-  readonly #room = new SharedRoom(JUDGING_MAX);
+  readonly #inFlight = new Map<string, Promise<void>>();
+  readonly #quota = new DynamicQuota(IN_FLIGHT_MAX);
   #owners = 0;
 
-  constructor(deps: TokenDeskDeps) {
+  constructor(deps: JwtVerifierDeps) {
     this.#deps = deps;
   }
 
@@ -48,9 +48,9 @@ export class TokenDesk {
     end: number,
     owner: number,
     wallMs: number,
-  ): JudgedToken | undefined {
+  ): TokenResult | undefined {
     const good = this.#good.find(bytes, start, end, owner);
-    if (good !== undefined && good.untilMs > wallMs && good.losses === good.keys.losses)
+    if (good !== undefined && good.untilMs > wallMs && good.removals === good.keys.removals)
       return good;
     const bad = this.#bad.find(bytes, start, end, owner);
     if (bad === undefined || bad.untilMs <= wallMs) return undefined;
@@ -58,39 +58,39 @@ export class TokenDesk {
   }
 
   /** The answer, where no signature is needed for it; else what resolves when find() knows it. Undefined: too many are being judged. */
-  judge(
+  verify(
     text: string,
     rules: readonly TokenRule[],
     owner: number,
     caller: string,
   ): RefusedToken | Promise<void> | undefined {
     const key = `${owner} ${text}`;
-    const underWay = this.#judging.get(key);
+    const underWay = this.#inFlight.get(key);
     if (underWay !== undefined) return underWay;
-    const claimed = claimOf(text, rules, this.#deps.wallMs());
-    if (claimed.is === "refused") {
-      this.#keep(text, owner, claimed);
-      return claimed;
+    const prechecked = precheckToken(text, rules, this.#deps.wallMs());
+    if (prechecked.is === "refused") {
+      this.#cache(text, owner, prechecked);
+      return prechecked;
     }
-    if (!this.#room.hasMoreFor(caller)) return undefined;
-    this.#room.take(caller, 1);
-    const done = judge(claimed, this.#deps)
-      .then((judged) => this.#keep(text, owner, judged))
+    if (!this.#quota.hasCapacityFor(caller)) return undefined;
+    this.#quota.take(caller, 1);
+    const done = verifyToken(prechecked, this.#deps)
+      .then((result) => this.#cache(text, owner, result))
       .catch(this.#deps.bug)
       .finally(() => {
-        this.#judging.delete(key);
-        this.#room.take(caller, -1);
+        this.#inFlight.delete(key);
+        this.#quota.take(caller, -1);
       });
-    this.#judging.set(key, done);
-    this.#deps.onJudging?.();
+    this.#inFlight.set(key, done);
+    this.#deps.onVerifying?.();
     return done;
   }
 
-  #keep(text: string, owner: number, judged: JudgedToken): void {
+  #cache(text: string, owner: number, result: TokenResult): void {
     // Tokens are ASCII; what is not stays bad, and is read again each time.
     const bytes = Uint8Array.from(text, (c) => c.charCodeAt(0));
     const key = { bytes, start: 0, end: bytes.length, owner };
-    if (judged.is === "verified") this.#good.add(key, judged);
-    else this.#bad.add(key, judged);
+    if (result.is === "verified") this.#good.add(key, result);
+    else this.#bad.add(key, result);
   }
 }

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { wildcardHolds } from "../match/hosts.ts";
+import { wildcardMatches } from "../match/hosts.ts";
 import { HostTable } from "./host-table.ts";
 
 const tableOf = (...hosts: readonly string[]): HostTable<string> => {
@@ -29,10 +29,10 @@ test("a name comes before wildcards, and the longest of these holds", () => {
 test("`*` stands for one character at least", () => {
   expect(tableOf("*.x.org").find(".x.org", itself)).toBeUndefined();
   expect(tableOf("*-dev.org").find("-dev.org", itself)).toBeUndefined();
-  for (const host of [".x.org", "x.org"]) expect(wildcardHolds("*.x.org", host)).toBe(false);
-  expect(wildcardHolds("*-dev.org", "-dev.org")).toBe(false);
-  expect(wildcardHolds("*-dev.org", "a-dev.org")).toBe(true);
-  expect(wildcardHolds("a-dev.org", "a-dev.org")).toBe(false);
+  for (const host of [".x.org", "x.org"]) expect(wildcardMatches("*.x.org", host)).toBe(false);
+  expect(wildcardMatches("*-dev.org", "-dev.org")).toBe(false);
+  expect(wildcardMatches("*-dev.org", "a-dev.org")).toBe(true);
+  expect(wildcardMatches("a-dev.org", "a-dev.org")).toBe(false);
 });
 
 test("what `take` refuses leaves the next its turn", () => {

@@ -21,19 +21,19 @@ export class HostTable<T> {
   }
 
   /** The first that `take` makes something of. */
-  find<R>(name: string, take: (value: T) => R | undefined): R | undefined {
+  find<R>(name: string, pick: (value: T) => R | undefined): R | undefined {
     const own = this.#byHost.get(name);
-    const found = own === undefined ? undefined : take(own);
+    const found = own === undefined ? undefined : pick(own);
     if (found !== undefined || this.#longest === 0) return found;
     // `*` stands for one character at least.
     const first = Math.max(1, name.length - this.#longest + 1);
     for (let at = this.#next(name, first); at > 0; at = this.#next(name, at + 1)) {
       const above = this.#byHost.get(`*${name.slice(at)}`);
-      const taken = above === undefined ? undefined : take(above);
-      if (taken !== undefined) return taken;
+      const picked = above === undefined ? undefined : pick(above);
+      if (picked !== undefined) return picked;
     }
     const rest = this.#byHost.get("*");
-    return rest === undefined ? undefined : take(rest);
+    return rest === undefined ? undefined : pick(rest);
   }
 
   /** Where the next suffix begins; -1: there is none. */

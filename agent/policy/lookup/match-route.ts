@@ -4,7 +4,7 @@ import { RE2JS } from "re2js";
 import { unreachable } from "../../base/assert.ts";
 import { claimAt, claimMatches } from "../end-user.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
-import { wildcardHolds } from "../match/hosts.ts";
+import { wildcardMatches } from "../match/hosts.ts";
 import type { RequestView } from "../request-view.ts";
 import type {
   ClaimMatch,
@@ -57,8 +57,8 @@ export function tcpRouteIn(
   for (const route of routes) {
     if (route.matches.length === 0) return route;
     for (const match of route.matches) {
-      const isMeant = match.serverNames === undefined || isNamed(match, serverName);
-      if (isMeant && matchesTcp(match, address)) return route;
+      const matchesName = match.serverNames === undefined || isNamed(match, serverName);
+      if (matchesName && matchesTcp(match, address)) return route;
     }
   }
   return undefined;
@@ -79,7 +79,8 @@ export function routeTls(
 const isNamed = ({ serverNames = [] }: TcpMatch, name: string | undefined): boolean =>
   serverNames.some(
     (pattern) =>
-      pattern === "*" || (name !== undefined && (pattern === name || wildcardHolds(pattern, name))),
+      pattern === "*" ||
+      (name !== undefined && (pattern === name || wildcardMatches(pattern, name))),
   );
 
 /** By weight; `unit` is uniform in [0, 1). Undefined only for no destinations at all. */
@@ -164,15 +165,17 @@ function hasClaim({ path, match }: ClaimMatch, { user }: RequestView): boolean {
 }
 
 /** Some route to this port hangs on the end user's token. */
-export function asksClaims(port: ServicePort): boolean {
-  let asks = claimPorts.get(port);
-  if (asks === undefined) {
+export function routesByClaims(port: ServicePort): boolean {
+  let usesClaims = claimPorts.get(port);
+  if (usesClaims === undefined) {
     const views = [port, ...Object.values(port.inNamespace ?? {})];
     const matches = views.flatMap(({ httpRoutes }) => httpRoutes.flatMap((route) => route.matches));
-    asks = matches.some(({ claims, withoutClaims }) => (claims ?? withoutClaims) !== undefined);
-    claimPorts.set(port, asks);
+    usesClaims = matches.some(
+      ({ claims, withoutClaims }) => (claims ?? withoutClaims) !== undefined,
+    );
+    claimPorts.set(port, usesClaims);
   }
-  return asks;
+  return usesClaims;
 }
 const claimPorts = new WeakMap<ServicePort, boolean>();
 

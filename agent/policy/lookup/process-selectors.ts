@@ -1,19 +1,19 @@
 // The cgroups and containers of a local workload: those of its selector, and those that the server adds for a task.
 import type { LocalWorkload } from "../local-workload.ts";
 
-type Placed = Pick<LocalWorkload, "selector" | "task">;
+type SelectedProcesses = Pick<LocalWorkload, "selector" | "task">;
 
-export const cgroupsOf = ({ selector, task }: Placed): readonly string[] => [
+export const cgroupsOf = ({ selector, task }: SelectedProcesses): readonly string[] => [
   ...(selector.is === "cgroups" ? selector.cgroups : []),
   ...(task?.cgroups ?? []),
 ];
 
 /** Their names in Docker or podman. */
-export const containersOf = ({ selector, task }: Placed): readonly string[] => [
+export const containersOf = ({ selector, task }: SelectedProcesses): readonly string[] => [
   ...(selector.is === "container" ? [selector.container] : []),
   ...(task?.containers ?? []),
 ];
 
 /** The agent also finds the addresses of these workloads in the kernel (agent/control/host/task-networks.ts). */
-export const mayHaveNetwork = ({ selector, task }: Placed): boolean =>
+export const mayHaveNetwork = ({ selector, task }: SelectedProcesses): boolean =>
   task !== undefined || selector.is === "container";

@@ -34,7 +34,7 @@ export class RouteIndex {
     let found = this.#bySegment.get(segment);
     if (found === undefined) {
       if (this.#bySegment.size >= SEGMENTS_MAX) this.#bySegment.clear();
-      found = this.#routes.filter((route) => mayTake(route, segment));
+      found = this.#routes.filter((route) => mayMatch(route, segment));
       this.#bySegment.set(segment, found);
     }
     return found;
@@ -53,7 +53,7 @@ const SLASH = 47;
 const QUESTION = 63;
 
 /** Never false for a route that takes some path with that first segment. */
-function mayTake({ matches: [match] }: HttpRoute, segment: string): boolean {
+function mayMatch({ matches: [match] }: HttpRoute, segment: string): boolean {
   const uri = match?.uri;
   if (uri === undefined || uri.is === "regex" || uri.is === "present") return true;
   if (match?.ignoreUriCase === true) return true;

@@ -14,7 +14,7 @@ export interface ServiceAt {
 }
 
 /** A service that has no address of its own. */
-interface Around {
+interface FallbackService {
   readonly service: number;
   /** Undefined: some of its ports take all. */
   readonly blocks: AddressBlocks | undefined;
@@ -27,7 +27,7 @@ export class ServiceNames {
   readonly #serviceByName = new HostTable<number>();
   #namedCount = 0;
   /** Made when first asked for. */
-  #around: readonly Around[] | undefined;
+  #fallbacks: readonly FallbackService[] | undefined;
 
   /** `open` adds the services that may have the name to the snapshot's list. */
   constructor(snapshot: Snapshot, open: (name: string) => void = () => {}) {
@@ -36,10 +36,10 @@ export class ServiceNames {
   }
 
   /** For an address that is nobody's: a service in whose blocks it is, else one that takes all of that port's. */
-  around(address: string, port: number): ServiceAt | undefined {
-    this.#around ??= this.#findAround();
+  fallbackFor(address: string, port: number): ServiceAt | undefined {
+    this.#fallbacks ??= this.#findFallbacks();
     let found: ServiceAt | undefined;
-    for (const { service, blocks } of this.#around) {
+    for (const { service, blocks } of this.#fallbacks) {
       if (blocks?.has(address) === false) continue;
       const at = portOf(this.#snapshot, service, port, false);
       if (at === undefined) continue;
@@ -49,7 +49,7 @@ export class ServiceNames {
     return found;
   }
 
-  #findAround(): readonly Around[] {
+  #findFallbacks(): readonly FallbackService[] {
     return this.#snapshot.services.flatMap(({ blocks, ports }, service) => {
       if (blocks !== undefined) return { service, blocks: addressBlocks(blocks) };
       return ports.some(({ takesAll }) => takesAll === true) ? { service, blocks: undefined } : [];
@@ -94,8 +94,8 @@ export class ServiceNames {
     return found === undefined || found.isUnseen === true ? "not_ours" : found;
   }
 
-  #names(asked: string): HostTable<number> {
-    this.#open(asked);
+  #names(wanted: string): HostTable<number> {
+    this.#open(wanted);
     for (
       const { services } = this.#snapshot;
       this.#namedCount < services.length;

@@ -1,7 +1,7 @@
 // The services of a large mesh that stay packed until something asks for them (record 84). A part holds services that refer only to each
 // other, with their clusters and endpoints. Opening it appends these to the lists of a private copy of the snapshot, so no index ever moves.
 import type { Cluster, Endpoint } from "../clusters.ts";
-import type { Sight } from "../local-workload.ts";
+import type { SidecarScope } from "../local-workload.ts";
 import { idsAt, idsOf, readRow } from "../packed-table.ts";
 import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
 
@@ -28,7 +28,7 @@ export const PART_KEYS = {
 };
 
 export function keysOf(part: Part): string[] {
-  const keys = placeKeysOf(part);
+  const keys = addressKeysOf(part);
   for (const { host, vip4, vip6 } of part.services) {
     keys.push(labelOf(host));
     for (const vip of [vip4, vip6]) if (vip !== undefined) keys.push(PART_KEYS.address(vip));
@@ -42,7 +42,7 @@ export function keysOf(part: Part): string[] {
 }
 
 /** For addresses other than virtual ones. */
-function placeKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
+function addressKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
   const keys: string[] = [];
   for (const { addresses = [], ports } of services)
     for (const address of addresses)
@@ -78,17 +78,17 @@ function numberAt(name: string, number: number, to: Renumbering): number {
 }
 
 /** Keys that are remembered as opened; clients can make up any number. */
-const ASKED_MAX = 4_096;
+const OPENED_KEYS_MAX = 4_096;
 
 export class OpenedSnapshot {
   /** Its lists grow. Without parts it is the given snapshot itself. */
   readonly snapshot: Snapshot;
   readonly #opened = new Set<number>();
-  readonly #asked = new Set<string>();
+  readonly #openedKeys = new Set<string>();
 
   constructor(snapshot: Snapshot) {
     const { parts, host, workloads, services, clusters, endpoints } = snapshot;
-    const own = <T extends Sight>(client: T, at: number): T =>
+    const own = <T extends SidecarScope>(client: T, at: number): T =>
       parts?.limited.includes(parts.viewers[at] ?? "") === true
         ? { ...client, hides: [...(client.hides ?? [])] }
         : client;
@@ -106,9 +106,9 @@ export class OpenedSnapshot {
   /** Opens all parts that have the key. True: the lists grew. */
   open(key: string): boolean {
     const { parts } = this.snapshot;
-    if (parts === undefined || this.#asked.has(key)) return false;
-    if (this.#asked.size >= ASKED_MAX) this.#asked.clear();
-    this.#asked.add(key);
+    if (parts === undefined || this.#openedKeys.has(key)) return false;
+    if (this.#openedKeys.size >= OPENED_KEYS_MAX) this.#openedKeys.clear();
+    this.#openedKeys.add(key);
     return this.openIds(idsAt(parts.table, key));
   }
 
@@ -167,7 +167,7 @@ function snapshotOf(snapshot: Snapshot, ids: readonly number[]): Snapshot {
 
 /** Two versions, each without the parts that have no address and port in common with anything that changed. So the addresses that come and
  *  go between these two are those that come and go between the whole versions. Undefined: the versions share no parts. */
-export function changedPlaces(
+export function changedParts(
   before: Snapshot,
   after: Snapshot,
 ): readonly [before: Snapshot, after: Snapshot] | undefined {
@@ -178,7 +178,7 @@ export function changedPlaces(
   const listed = changed.map(({ services, clusters, endpoints }) => {
     return { services, clusters, endpoints: endpoints.filter(({ mesh }) => mesh !== undefined) };
   });
-  const keys = [...new Set(listed.flatMap(placeKeysOf))];
+  const keys = [...new Set(listed.flatMap(addressKeysOf))];
   const sharing = (table: typeof old): number[] => keys.flatMap((key) => idsAt(table, key));
   return [snapshotOf(before, sharing(old)), snapshotOf(after, sharing(now))];
 }

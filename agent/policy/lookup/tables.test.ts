@@ -3,7 +3,7 @@ import { MESH_PORT } from "../../api/schema/constants.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { CatalogEndpoint } from "../../api/session/session.ts";
 import { type CompileInput, compile } from "../compile/compile.ts";
-import { PortBook, SlotBook } from "../compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../compile/inputs/allocators.ts";
 import { Tables } from "./tables.ts";
 
 const document = (kind: string, name: string, spec: unknown): ResourceDocument => ({
@@ -64,8 +64,8 @@ const input: CompileInput = {
     ["page.default.mesh", [endpoint("page", "10.0.0.1", 8080)]],
     ["reviews.default.mesh", [endpoint("reviews", "10.0.0.2", 9080)]],
   ]),
-  slots: new SlotBook(0, 1000).draft(),
-  ports: new PortBook().draft(),
+  slots: new SlotAllocator(0, 1000).draft(),
+  ports: new PortAllocator().draft(),
 };
 const { snapshot, problems } = compile(input);
 const tables = new Tables(snapshot);
@@ -101,7 +101,7 @@ describe("outbound", () => {
   });
 
   test("where another program has the port of a workload it is called itself, here and on other hosts", () => {
-    const host = { ...snapshot.host, taken: ["10.0.0.1 8080"] };
+    const host = { ...snapshot.host, portConflicts: ["10.0.0.1 8080"] };
     const here = new Tables({ ...snapshot, host });
     expect(here.endpointAt("10.0.0.1", 8080)).toBeUndefined();
     expect(here.inboundAt("10.0.0.1", 8080)).toBeUndefined();

@@ -4,13 +4,13 @@
 import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
-import { placeText } from "../../base/net/listen-address.ts";
+import { formatListenAddress } from "../../base/net/listen-address.ts";
 import { addressesOf, type Endpoint } from "../clusters.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "../default-route.ts";
 import type { InboundPort } from "../local-workload.ts";
 import { wireName } from "../match/hosts.ts";
 import type { Labels } from "../match/labels.ts";
-import { labelsHold } from "../match/labels.ts";
+import { labelsMatch } from "../match/labels.ts";
 import type { HttpRoute, TcpRoute } from "../routing.ts";
 import type { PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
 import { ContainerNetworks } from "./container-networks.ts";
@@ -25,7 +25,7 @@ export interface InboundAt {
   /** Index into Snapshot.services: what it was called as; for plaintext the first service the port backs. */
   readonly service: number | undefined;
   /** Its host, where the caller's agent said which one was called. */
-  readonly told?: string | undefined;
+  readonly namedService?: string | undefined;
 }
 
 interface Client {
@@ -49,7 +49,7 @@ export class Tables {
   readonly #listenerPorts = new Set<number>();
   readonly #inboundByPort = new Map<number, InboundAt[]>();
   readonly #udpInboundByPort = new Map<number, InboundAt[]>();
-  readonly #taken: ReadonlySet<string>;
+  readonly #portConflicts: ReadonlySet<string>;
   #clusterByEndpoint: Int32Array | undefined;
   readonly #inboundByName = new Map<string, InboundAt | "unknown">();
   /** Which workload a container of this host is. */
@@ -64,7 +64,7 @@ export class Tables {
     const snapshot = this.#opened?.snapshot ?? given;
     this.snapshot = snapshot;
     this.#named = new ServiceNames(snapshot, (name) => this.openHost(name));
-    this.#taken = new Set(snapshot.host.taken);
+    this.#portConflicts = new Set(snapshot.host.portConflicts);
     this.#indexServices(0);
     this.#indexEndpoints(0);
     this.#indexWorkloads();
@@ -150,7 +150,7 @@ export class Tables {
   }
 
   #endpointAt(address: string, port: number, isUdp: boolean): number | undefined {
-    if (this.#isTaken(address, port, isUdp)) return undefined;
+    if (this.#hasPortConflict(address, port, isUdp)) return undefined;
     const there = this.#endpointsAt(address, port);
     const found = there === undefined ? undefined : this.#withPort(there, port, isUdp);
     if (found !== undefined) return found;
@@ -173,8 +173,8 @@ export class Tables {
   }
 
   /** See ServiceNames. */
-  serviceAround(address: string, port: number): ServiceAt | undefined {
-    return this.#named.around(address, port);
+  fallbackService(address: string, port: number): ServiceAt | undefined {
+    return this.#named.fallbackFor(address, port);
   }
   serviceByHost(authority: string, port: number): ServiceAt | undefined {
     return this.#named.byHost(authority, port);
@@ -189,18 +189,21 @@ export class Tables {
   /** Plaintext to a declared app port. Which of the host's addresses was dialled matters between workloads that share a port number, and
    *  where another program listens. */
   inboundAt(address: string, port: number): InboundAt | undefined {
-    if (this.#isTaken(address, port, false)) return undefined;
+    if (this.#hasPortConflict(address, port, false)) return undefined;
     return atAddress(this.#inboundByPort.get(port), address);
   }
 
   /** The same for datagrams. */
   udpInboundAt(address: string, port: number): InboundAt | undefined {
-    if (this.#isTaken(address, port, true)) return undefined;
+    if (this.#hasPortConflict(address, port, true)) return undefined;
     return atAddress(this.#udpInboundByPort.get(port), address);
   }
 
-  #isTaken(address: string, port: number, isUdp: boolean): boolean {
-    return this.#taken.size > 0 && this.#taken.has(placeText(address, port, isUdp));
+  #hasPortConflict(address: string, port: number, isUdp: boolean): boolean {
+    return (
+      this.#portConflicts.size > 0 &&
+      this.#portConflicts.has(formatListenAddress(address, port, isUdp))
+    );
   }
 
   /** By SNI on the mesh port; undefined: not a declared port of a workload here. */
@@ -311,15 +314,15 @@ export class Tables {
     const port = workloads[workload]?.ports.find(
       (p) => p.appPort === name.port && (p.protocol === "udp") === isUdp,
     );
-    const meant = port?.services.filter(({ service }) => {
+    const matching = port?.services.filter(({ service }) => {
       const found = services[service];
       return found !== undefined && wireName(found) === name.service;
     });
-    const [target] = meant ?? [];
+    const [target] = matching ?? [];
     if (port === undefined || target === undefined) return undefined;
     // Hosts with dots and dashes can have one name on the wire: then any of them may be meant.
-    const told = meant?.length === 1 ? services[target.service]?.host : undefined;
-    return { workload, port, service: target.service, told };
+    const namedService = matching?.length === 1 ? services[target.service]?.host : undefined;
+    return { workload, port, service: target.service, namedService };
   }
 
   /** Of several services at one address the last holds; a whole compile lists them by their hosts. */
@@ -408,5 +411,5 @@ const canApply = (matches: readonly SourceMatch[], client: Client): boolean =>
   matches.some(
     ({ sourceLabels, sourceNamespace }) =>
       (sourceNamespace === undefined || sourceNamespace === client.namespace) &&
-      (sourceLabels === undefined || labelsHold(sourceLabels, client.labels)),
+      (sourceLabels === undefined || labelsMatch(sourceLabels, client.labels)),
   );

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { portProtocol } from "../compile/inputs/port-protocol.ts";
 import { canonicalAddress } from "./address-block.ts";
-import { dnsNames, HostBook, wildcardHolds, wireName } from "./hosts.ts";
+import { dnsNames, HostResolver, wildcardMatches, wireName } from "./hosts.ts";
 
 const mesh = (name: string, namespace: string) => ({
   host: `${name}.${namespace}.mesh`,
@@ -11,7 +11,7 @@ const mesh = (name: string, namespace: string) => ({
 const external = (host: string) => ({ host, name: host, namespace: "default" });
 
 describe("hosts in rules", () => {
-  const book = new HostBook([
+  const resolver = new HostResolver([
     mesh("reviews", "default"),
     mesh("reviews", "test-a"),
     mesh("only", "test-a"),
@@ -28,27 +28,27 @@ describe("hosts in rules", () => {
       "reviews.default.svc",
       "reviews.service.consul",
     ])
-      expect([host, book.resolve(host, "default")]).toEqual([host, "reviews.default.mesh"]);
+      expect([host, resolver.resolve(host, "default")]).toEqual([host, "reviews.default.mesh"]);
   });
 
   test("a short name is of the rule's namespace and no other", () => {
-    expect(book.find("reviews", "test-a")).toBe(1);
-    expect(book.find("only", "default")).toBeUndefined();
-    expect(book.resolve("only", "default")).toBe("only.default.mesh");
+    expect(resolver.find("reviews", "test-a")).toBe(1);
+    expect(resolver.find("only", "default")).toBeUndefined();
+    expect(resolver.resolve("only", "default")).toBe("only.default.mesh");
   });
 
   test("a Consul name has no namespace: the rule's own, else default, else whoever has it", () => {
-    expect(book.find("reviews.service.consul", "test-a")).toBe(1);
-    expect(book.find("reviews.service.consul", "elsewhere")).toBe(0);
-    expect(book.find("only.service.consul", "default")).toBe(2);
+    expect(resolver.find("reviews.service.consul", "test-a")).toBe(1);
+    expect(resolver.find("reviews.service.consul", "elsewhere")).toBe(0);
+    expect(resolver.find("only.service.consul", "default")).toBe(2);
   });
 
   test("other hosts are as written; wildcards hold for what ends so", () => {
-    expect(book.find("API.example.com", "x")).toBe(3);
-    expect(book.resolve("*.default.svc.cluster.local", "x")).toBe("*.default.mesh");
-    expect(wildcardHolds("*.default.mesh", "reviews.default.mesh")).toBe(true);
-    expect(wildcardHolds("*.default.mesh", "default.mesh")).toBe(false);
-    expect(wildcardHolds("*", "anything")).toBe(true);
+    expect(resolver.find("API.example.com", "x")).toBe(3);
+    expect(resolver.resolve("*.default.svc.cluster.local", "x")).toBe("*.default.mesh");
+    expect(wildcardMatches("*.default.mesh", "reviews.default.mesh")).toBe(true);
+    expect(wildcardMatches("*.default.mesh", "default.mesh")).toBe(false);
+    expect(wildcardMatches("*", "anything")).toBe(true);
   });
 });
 
@@ -127,7 +127,7 @@ test("a task takes no name from a declared service, in DNS or in rules", () => {
   const services = [task, mesh("db", "team-a")];
   const holders = dnsNames(services, []).map((names) => names.includes("db.service.consul"));
   expect(holders).toEqual([false, true]);
-  expect(new HostBook(services).resolve("db.service.consul", "default")).toBe("db.team-a.mesh");
-  expect(new HostBook([task, external("db")]).resolve("db", "default")).toBe("db");
+  expect(new HostResolver(services).resolve("db.service.consul", "default")).toBe("db.team-a.mesh");
+  expect(new HostResolver([task, external("db")]).resolve("db", "default")).toBe("db");
   expect(dnsNames([task], [])[0]).toContain("db.service.consul");
 });

@@ -44,10 +44,10 @@ export function dnsNames(
   const others = all.filter((namespace) => !local.includes(namespace));
   const rank = new Map([...local, ...others].map((namespace, i) => [namespace, i]));
   const rankOf = ({ namespace, isFound }: Named): number => {
-    const place = rank.get(namespace) ?? rank.size;
-    if (isFound !== true) return place;
+    const position = rank.get(namespace) ?? rank.size;
+    if (isFound !== true) return position;
     // A source's service ranks behind all declared ones of the local namespaces, or of the others.
-    return place < local.length ? local.length - 1 / (place + 2) : rank.size + place;
+    return position < local.length ? local.length - 1 / (position + 2) : rank.size + position;
   };
   const firstOf = (some: readonly Named[]): ReadonlyMap<string, Named> => {
     const found = new Map<string, Named>();
@@ -73,12 +73,12 @@ export function dnsNames(
 
 /** The services that `NAME.service.consul` can mean. A task's author must not take that name from a declared service of any namespace. */
 function withConsulName(services: readonly Named[]): readonly Named[] {
-  const held = new Set(services.flatMap(({ name, isForeign }) => (isForeign ? [] : name)));
-  return services.filter(({ name, isForeign }) => !(isForeign && held.has(name)));
+  const reserved = new Set(services.flatMap(({ name, isForeign }) => (isForeign ? [] : name)));
+  return services.filter(({ name, isForeign }) => !(isForeign && reserved.has(name)));
 }
 
 /** What hosts in rules mean. */
-export class HostBook {
+export class HostResolver {
   readonly #byHost: ReadonlyMap<string, number>;
   readonly #namespacesOf = new Map<string, string[]>();
   /** Hosts that only a source knows. */
@@ -126,12 +126,12 @@ export class HostBook {
 
 /** A name that resolvers can be asked for, of those that a wildcard holds for. */
 export const isNameBelow = (pattern: string, name: string): boolean =>
-  wildcardHolds(pattern, name) &&
+  wildcardMatches(pattern, name) &&
   name.length <= 253 &&
   name.split(".").every((label) => /^[a-z0-9_-]{1,63}$/.test(label));
 
 /** `*.default.mesh`, `*-dev.org` and `*` hold for every longer host that ends so. Both sides canonical; `host` may be a wildcard itself. */
-export const wildcardHolds = (pattern: string, host: string): boolean =>
+export const wildcardMatches = (pattern: string, host: string): boolean =>
   pattern === "*" ||
   (pattern.startsWith("*") && host.length >= pattern.length && host.endsWith(pattern.slice(1)));
 

@@ -8,7 +8,7 @@ const [REGION, ZONE, SUBZONE] = [
   "topology.istio.io/subzone",
 ] as const;
 /** All in one label, which takes no slashes. */
-const TOGETHER = "istio-locality";
+const ISTIO_LOCALITY = "istio-locality";
 
 /** What `locality` and `network` of an endpoint mean; subsets may choose by them. */
 export function topologyLabels(locality: string | undefined, network: string | undefined): Labels {
@@ -26,7 +26,7 @@ export function topologyLabels(locality: string | undefined, network: string | u
 /** `REGION/ZONE/SUBZONE`; what is not known is empty. */
 export function localityOf(labels: Labels): string {
   const known = new Map(Object.entries(labels));
-  const [region, zone, subzone] = known.get(TOGETHER)?.split(".") ?? [];
+  const [region, zone, subzone] = known.get(ISTIO_LOCALITY)?.split(".") ?? [];
   return [
     known.get(REGION) ?? region ?? "",
     known.get(ZONE) ?? zone ?? "",
@@ -41,7 +41,7 @@ export const withTopology = (labels: Labels): Labels => ({
 });
 
 /** `us-west/*`, `*` and `us-west/zone1/*` hold for all below. */
-export function localityHolds(pattern: string, locality: string): boolean {
+export function localityMatches(pattern: string, locality: string): boolean {
   const parts = locality.split("/");
   return pattern.split("/").every((part, i) => part === "*" || part === (parts[i] ?? ""));
 }

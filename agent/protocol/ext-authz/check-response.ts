@@ -2,13 +2,13 @@
 // left out: it may be what the request was let through for.
 import { err, ok, type Result } from "../../base/result.ts";
 import { ProtobufReader } from "../protobuf/reader.ts";
-import { type CheckAnswer, type Field, isEditable, isFieldValue, NO_EDITS } from "./check.ts";
+import { type CheckResult, type Field, isEditable, isFieldValue, NO_EDITS } from "./check.ts";
 
 /** Fields in one answer. */
 const EDITS_MAX = 256;
 const FORBIDDEN = 403;
 
-export function readCheckResponse(bytes: Uint8Array): Result<CheckAnswer, string> {
+export function readCheckResponse(bytes: Uint8Array): Result<CheckResult, string> {
   const reader = new ProtobufReader(bytes);
   let code: number | undefined;
   let denied: Denied | undefined;
@@ -20,11 +20,11 @@ export function readCheckResponse(bytes: Uint8Array): Result<CheckAnswer, string
   }
   if (reader.isBroken) return err("is no CheckResponse");
   if ((code ?? 0) !== 0)
-    return ok(answerOfDenied(denied ?? { status: FORBIDDEN, headers: [], body: "" }));
+    return ok(deniedResult(denied ?? { status: FORBIDDEN, headers: [], body: "" }));
   // Envoy lets both pass: it looks at the code alone, and 0 is its default.
   if (denied !== undefined) return err("has a denied_response and status OK");
   if (code === undefined && allowed === undefined) return err("is empty");
-  return answerOfAllowed(allowed);
+  return allowedResult(allowed);
 }
 
 /** HeaderValueOption, with what `append` and `append_action` say. */
@@ -127,7 +127,7 @@ function readField(outer: ProtobufReader): Field {
 }
 
 /** However odd its words are, it is a denial: an authority that fails open must not let pass what it denied. */
-function answerOfDenied({ status, headers, body }: Denied): CheckAnswer {
+function deniedResult({ status, headers, body }: Denied): CheckResult {
   const fields = headers
     .map(({ field }) => field)
     .filter(([name, value]) => isEditable(name) && isFieldValue(value))
@@ -138,15 +138,15 @@ function answerOfDenied({ status, headers, body }: Denied): CheckAnswer {
 /** HeaderAppendAction OVERWRITE_IF_EXISTS_OR_ADD. The odd ones hang on whether the field is there. */
 const SET = 2;
 
-function answerOfAllowed(allowed: Allowed | undefined): Result<CheckAnswer, string> {
+function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string> {
   if (allowed === undefined) return ok(PASSED);
   const { headers, remove, response, setQuery, removeQuery } = allowed;
   if (setQuery.length + removeQuery.length > EDITS_MAX)
     return err(`changes more than ${EDITS_MAX} query parameters`);
   const wrong = unusable([...headers, ...response]);
   if (wrong !== undefined) return err(wrong);
-  const stranger = [...headers, ...response].find(({ field: [name] }) => !isEditable(name));
-  if (stranger !== undefined) return err(`changes ${stranger.field[0]}, which it may not`);
+  const forbidden = [...headers, ...response].find(({ field: [name] }) => !isEditable(name));
+  if (forbidden !== undefined) return err(`changes ${forbidden.field[0]}, which it may not`);
   const conditional = response.find(({ append, action }) => append === undefined && action % 2 > 0);
   if (conditional !== undefined)
     return err(`adds ${conditional.field[0]} on a condition, which is not supported yet`);
@@ -174,7 +174,7 @@ function answerOfAllowed(allowed: Allowed | undefined): Result<CheckAnswer, stri
   });
 }
 
-const PASSED: CheckAnswer = { is: "allowed", request: NO_EDITS, append: [], response: NO_EDITS };
+const PASSED: CheckResult = { is: "allowed", request: NO_EDITS, append: [], response: NO_EDITS };
 
 function unusable(options: readonly Option[]): string | undefined {
   if (options.length > EDITS_MAX) return `has more than ${EDITS_MAX} headers`;

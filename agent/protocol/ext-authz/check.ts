@@ -63,7 +63,7 @@ export interface QueryEdits {
   readonly remove: readonly string[];
 }
 
-export type CheckAnswer =
+export type CheckResult =
   | {
       readonly is: "allowed";
       readonly request: FieldEdits;

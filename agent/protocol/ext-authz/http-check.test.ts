@@ -2,12 +2,12 @@ import { expect, test } from "bun:test";
 import { HEAD_LIMITS, RequestHead, ResponseHead } from "../http1/head.ts";
 import { readRequestHead } from "../http1/read-request.ts";
 import { fieldsOf } from "./check.ts";
-import { type HttpForm, httpCheckOf, readHttpAnswer } from "./http-check.ts";
+import { type HttpForm, httpCheckOf, readHttpResult } from "./http-check.ts";
 import { messageIn, readReply } from "./reply.ts";
 
 const FORM: HttpForm = {
   pathPrefix: "/check",
-  shown: ["x-*", "*-id"],
+  includedHeaders: ["x-*", "*-id"],
   added: [["x-asker", "mesh"]],
   toUpstreamOnAllow: ["x-user*", "content-length"],
   toClientOnAllow: ["set-cookie"],
@@ -16,9 +16,9 @@ const FORM: HttpForm = {
 const bytesOf = (text: string) => Uint8Array.from(text, (character) => character.charCodeAt(0));
 const reply = (text: string, isHead = false) =>
   readReply(new ResponseHead(), bytesOf(text), isHead);
-const answer = (text: string, form = FORM) => {
+const resultOf = (text: string, form = FORM) => {
   const read = reply(text);
-  return read.ok ? readHttpAnswer(read.value, form) : read;
+  return read.ok ? readHttpResult(read.value, form) : read;
 };
 
 test("the authority is asked by the request's method, host, path and credentials, and by the headers that are named", () => {
@@ -46,7 +46,7 @@ test("the authority is asked by the request's method, host, path and credentials
 test("200 allows, and changes what is named", () => {
   const fields =
     "X-User: ann\r\nx-other: 1\r\nSet-Cookie: a=b\r\nx-envoy-auth-headers-to-remove: Cookie, host\r\ncontent-length: 2";
-  expect(answer(`HTTP/1.1 200 OK\r\n${fields}\r\n\r\nok`)).toEqual({
+  expect(resultOf(`HTTP/1.1 200 OK\r\n${fields}\r\n\r\nok`)).toEqual({
     ok: true,
     value: {
       is: "allowed",
@@ -63,14 +63,14 @@ test("every other answer below 500 is the client's, 204 too", () => {
   const denied = { is: "denied", status: 302, body: "go" } as const;
   const location = ["location", "/login"] as const;
   const latin = ["x-why", "\ufffd"] as const;
-  expect(answer(text)).toEqual({ ok: true, value: { ...denied, fields: [location, latin] } });
+  expect(resultOf(text)).toEqual({ ok: true, value: { ...denied, fields: [location, latin] } });
   const named = { ...FORM, toClientOnDeny: ["x-none"] };
-  expect(answer(text, named)).toEqual({ ok: true, value: { ...denied, fields: [location] } });
+  expect(resultOf(text, named)).toEqual({ ok: true, value: { ...denied, fields: [location] } });
   const zipped = "HTTP/1.1 403 no\r\ncontent-encoding: gzip\r\ncontent-length: 2\r\n\r\n\x1f\x8b";
-  expect(answer(zipped)).toMatchObject({ value: { status: 403, fields: [], body: "" } });
+  expect(resultOf(zipped)).toMatchObject({ value: { status: 403, fields: [], body: "" } });
   const cut = "HTTP/1.1 403 no\r\ncontent-length: 9\r\n\r\nsor";
-  expect(answer(cut)).toMatchObject({ value: { is: "denied", status: 403, body: "" } });
-  expect(answer("HTTP/1.1 204 No Content\r\n\r\n")).toMatchObject({
+  expect(resultOf(cut)).toMatchObject({ value: { is: "denied", status: 403, body: "" } });
+  expect(resultOf("HTTP/1.1 204 No Content\r\n\r\n")).toMatchObject({
     value: { is: "denied", status: 204 },
   });
 });
@@ -83,7 +83,7 @@ test("what is no whole answer, and 5xx, decides nothing", () => {
     "SSH-2.0-x\r\n\r\n",
     "HTTP/1.1 503 x\r\ncontent-length: 0\r\n\r\n",
   ].map((text) => {
-    const read = answer(text);
+    const read = resultOf(text);
     return read.ok ? "decided" : read.error;
   });
   expect(errors).toEqual([

@@ -4,7 +4,7 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import {
   type Check,
-  type CheckAnswer,
+  type CheckResult,
   type Field,
   isEditable,
   isFieldValue,
@@ -18,7 +18,7 @@ export type NamePatterns = readonly string[];
 /** As Istio's envoyExtAuthzHttp says. */
 export interface HttpForm {
   readonly pathPrefix: string;
-  readonly shown: NamePatterns;
+  readonly includedHeaders: NamePatterns;
   readonly added: readonly Field[];
   readonly toUpstreamOnAllow: NamePatterns;
   readonly toClientOnAllow: NamePatterns;
@@ -27,7 +27,7 @@ export interface HttpForm {
 }
 
 /** Envoy shows it unasked: most authorities decide by it. */
-const ALWAYS_SHOWN = "authorization";
+const ALWAYS_INCLUDED = "authorization";
 
 /** Bytes of the head, one a character. `host`: for a client that named none. */
 export function httpCheckOf(
@@ -39,13 +39,13 @@ export function httpCheckOf(
   let text = `${head.method} ${form.pathPrefix}${target} HTTP/1.1\r\nhost: ${authority}\r\n`;
   const isAdded = (name: string): boolean => form.added.some(([added]) => added === name);
   for (const [name, value] of fields) {
-    const isShown = name === ALWAYS_SHOWN || isNamed(name, form.shown);
-    if (!isEditable(name) || !isShown || isAdded(name)) continue;
+    const isIncluded = name === ALWAYS_INCLUDED || isNamed(name, form.includedHeaders);
+    if (!isEditable(name) || !isIncluded || isAdded(name)) continue;
     if (name === "accept-encoding") continue; // its answer is read here
     text += `${name}: ${value}\r\n`;
   }
   for (const [name, value] of trace)
-    if (!isNamed(name, form.shown) && !isAdded(name)) text += `${name}: ${value}\r\n`;
+    if (!isNamed(name, form.includedHeaders) && !isAdded(name)) text += `${name}: ${value}\r\n`;
   for (const [name, value] of form.added) text += `${name}: ${value}\r\n`;
   if (body !== undefined) text += `${PARTIAL_BODY}: ${body.isPartial}\r\n`;
   return `${text}content-length: ${body?.content.length ?? 0}\r\n`;
@@ -57,10 +57,10 @@ const CODING = "content-encoding";
 /** Beside those that are named. */
 const ALWAYS_ON_DENY = ["www-authenticate", "location"];
 
-export function readHttpAnswer(
+export function readHttpResult(
   { head, content, isWhole }: Reply,
   form: HttpForm,
-): Result<CheckAnswer, string> {
+): Result<CheckResult, string> {
   const { status } = head;
   if (status >= 500 || status < 200) return err(`answered ${status}`);
   // Half a denial is one: an authority that fails open must not let pass what it denied.
@@ -74,12 +74,12 @@ export function readHttpAnswer(
     fields.filter(([name]) => name !== REMOVED && isNamed(name, patterns));
   if (status !== 200) {
     const { toClientOnDeny } = form;
-    const shown = toClientOnDeny.length === 0 ? ["*"] : [...toClientOnDeny, ...ALWAYS_ON_DENY];
+    const forwarded = toClientOnDeny.length === 0 ? ["*"] : [...toClientOnDeny, ...ALWAYS_ON_DENY];
     const isCoded = fields.some(([name]) => name === CODING);
     return ok({
       is: "denied",
       status,
-      fields: named(shown).filter(([name]) => name !== CODING),
+      fields: named(forwarded).filter(([name]) => name !== CODING),
       body: isCoded || !isWhole ? "" : decoder.decode(content),
     });
   }

@@ -33,7 +33,7 @@ export function readReply(
   const body = new BodyReader(true);
   const runs: Uint8Array[] = [];
   body.begin(head);
-  body.watcher = { see: (from, start, end) => void runs.push(from.subarray(start, end)) };
+  body.watcher = { onContent: (from, start, end) => void runs.push(from.subarray(start, end)) };
   const isWhole = body.scan(bytes, at, bytes.length) >= NEED_MORE && body.end();
   const grpcStatus = statusInTrailers(body.trailers, body.trailerBytes) ?? statusInHead(head);
   return ok({ head, content: concat(runs), isWhole, grpcStatus });

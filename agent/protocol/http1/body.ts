@@ -114,7 +114,7 @@ export function mayBeTrailer(bytes: Uint8Array, start: number, end: number): boo
 
 /** Is shown the content of a body that is scanned, run by run and without its framing. */
 export interface ContentWatcher {
-  see(bytes: Uint8Array, start: number, end: number): void;
+  onContent(bytes: Uint8Array, start: number, end: number): void;
 }
 
 /** Of a head: how the body is delimited. */
@@ -173,7 +173,7 @@ export class BodyReader {
       p = this.nextContent(bytes, p, end);
       if (p < 0) return p;
       if (this.watcher !== undefined && this.contentStart < this.contentEnd)
-        this.watcher.see(bytes, this.contentStart, this.contentEnd);
+        this.watcher.onContent(bytes, this.contentStart, this.contentEnd);
     }
     return this.isDone ? p : NEED_MORE;
   }
@@ -207,9 +207,9 @@ export class BodyReader {
     this.contentStart = start;
     this.contentEnd = end;
     if (this.#kind === "until_close") return end;
-    const taken = Math.min(end - start, this.#left);
-    this.#left -= taken;
-    this.contentEnd = start + taken;
+    const count = Math.min(end - start, this.#left);
+    this.#left -= count;
+    this.contentEnd = start + count;
     if (this.#left === 0) {
       if (this.#kind === "chunked") this.#state = DATA_CR;
       else this.isDone = true;
@@ -323,7 +323,7 @@ export class BodyReader {
 
   #takeTrailer(byte: number): number {
     if (++this.#count > TRAILER_BYTES_MAX) return REFUSED_TRAILER;
-    if (this.#keepsTrailers) this.#keep(byte);
+    if (this.#keepsTrailers) this.#storeTrailerByte(byte);
     switch (this.#state) {
       case LINE:
         this.#hash = HASH_START;
@@ -337,7 +337,7 @@ export class BodyReader {
     }
   }
 
-  #keep(byte: number): void {
+  #storeTrailerByte(byte: number): void {
     if (this.trailers.length === 0) this.trailers = new Uint8Array(TRAILER_BYTES_FIRST);
     if (this.trailerBytes === this.trailers.length) {
       const larger = new Uint8Array(2 * this.trailers.length);

@@ -8,10 +8,10 @@ import { readRequestHead } from "./read-request.ts";
 import { readResponseHead } from "./read-response.ts";
 
 const TAIL = bytesOfLatin1("x-request-id: 1\r\n");
-const ROOM = 512;
+const SPARE_BYTES = 512;
 
 function requestIn(text: string, offset = 7): RequestHead {
-  const bytes = new Uint8Array(offset + text.length + ROOM);
+  const bytes = new Uint8Array(offset + text.length + SPARE_BYTES);
   bytes.set(bytesOfLatin1(text), offset);
   const head = new RequestHead(100, ["x-forwarded-client-cert"]);
   expect(readRequestHead(head, bytes, offset, offset + text.length, HEAD_LIMITS)).toBeGreaterThan(
@@ -76,7 +76,7 @@ describe("a forwarded request", () => {
 test("a forwarded response says HTTP/1.1 and keeps its reason and fields", () => {
   const text =
     "HTTP/1.0 200 Fine\r\nServer: x\r\nConnection: keep-alive\r\nContent-Length: 0\r\n\r\n";
-  const bytes = new Uint8Array(text.length + ROOM);
+  const bytes = new Uint8Array(text.length + SPARE_BYTES);
   bytes.set(bytesOfLatin1(text));
   const head = new ResponseHead();
   readResponseHead(head, bytes, 0, text.length, HEAD_LIMITS, false, false);

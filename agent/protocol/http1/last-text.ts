@@ -3,7 +3,7 @@
 import { readLatin1 } from "../../base/bytes.ts";
 
 /** Clients choose how long a text is. */
-const KEPT_MAX = 256;
+const CACHED_CHARS_MAX = 256;
 
 export class LastText {
   #text = "";
@@ -12,7 +12,7 @@ export class LastText {
   read(bytes: Uint8Array, start: number, end: number): string {
     if (isText(bytes, start, end, this.#text)) return this.#text;
     const text = readLatin1(bytes, start, end);
-    if (text.length <= KEPT_MAX) this.#text = text;
+    if (text.length <= CACHED_CHARS_MAX) this.#text = text;
     return text;
   }
 }

@@ -1,7 +1,7 @@
 // Responses of our own: refusals, redirects, direct responses. Whole, small, with Content-Length. RFC 9110 15.
 import { bytesOf, concat } from "../../base/bytes.ts";
 
-export interface Answer {
+export interface ReplySpec {
   readonly status: number;
   readonly body?: string | Uint8Array;
   /** Default text/plain. */
@@ -45,21 +45,21 @@ const REASONS: { readonly [status: number]: string } = {
 
 /** Bytes of a whole response. Make common ones once and keep them. A byte that could end a field line early becomes a space, so that no text of a
  *  policy splits a response. */
-export function answerBytes(answer: Answer): Uint8Array {
-  const { body: said = "" } = answer;
-  const body = typeof said === "string" ? bytesOf(said) : said;
-  const isBodiless = answer.status < 200 || answer.status === 204 || answer.status === 304;
-  let head = `HTTP/1.1 ${answer.status} ${REASONS[answer.status] ?? ""}\r\n`;
-  for (const [name, value] of answer.fields ?? []) head += `${name}: ${asValue(value)}\r\n`;
+export function encodeReply(reply: ReplySpec): Uint8Array {
+  const { body: content = "" } = reply;
+  const body = typeof content === "string" ? bytesOf(content) : content;
+  const isBodiless = reply.status < 200 || reply.status === 204 || reply.status === 304;
+  let head = `HTTP/1.1 ${reply.status} ${REASONS[reply.status] ?? ""}\r\n`;
+  for (const [name, value] of reply.fields ?? []) head += `${name}: ${asValue(value)}\r\n`;
   if (!isBodiless) {
-    const isTyped = answer.fields?.some(([name]) => name === "content-type") === true;
+    const isTyped = reply.fields?.some(([name]) => name === "content-type") === true;
     if (body.length > 0 && !isTyped)
-      head += `content-type: ${asValue(answer.contentType ?? "text/plain")}\r\n`;
+      head += `content-type: ${asValue(reply.contentType ?? "text/plain")}\r\n`;
     head += `content-length: ${body.length}\r\n`;
   }
-  if (answer.isLast === true) head += "connection: close\r\n";
+  if (reply.isLast === true) head += "connection: close\r\n";
   const start = bytesOf(`${head}\r\n`);
-  return isBodiless || answer.isHead === true ? start : concat([start, body]);
+  return isBodiless || reply.isHead === true ? start : concat([start, body]);
 }
 
 // biome-ignore lint/suspicious/noControlCharactersInRegex: control bytes are what this is about

@@ -37,7 +37,7 @@ const OPTIONS = Uint8Array.from("options", (c) => c.charCodeAt(0));
 /** Rewrites the request line in place: absolute-form becomes origin-form, the path is normalised. The line may get shorter, then
  *  head.start moves forward. Call once after reading, before matching. Returns 0, or a refusal's code. */
 export function normalizeTarget(head: RequestHead, level: PathNormalization = "base"): number {
-  if (head.targetForm === "absolute") leaveOrigin(head);
+  if (head.targetForm === "absolute") toOriginForm(head);
   if (head.targetForm !== "origin" || level === "none") return 0;
   if ((head.pathMarks & (TARGET_PERCENT | TARGET_BACKSLASH)) !== 0) {
     const hasSlashes = level === "decode_and_merge_slashes" || level === "strict";
@@ -68,16 +68,16 @@ function isAmbiguous({ bytes, pathStart, pathEnd }: RequestHead): boolean {
   for (let at = pathStart; at < pathEnd; at++) {
     if (bytes[at] === SEMICOLON) return true;
     if (bytes[at] !== PERCENT) continue;
-    const meant = meantAt(bytes, at, pathEnd);
-    if (meant === SEMICOLON) return true;
-    if (meant !== PERCENT || at + 4 >= pathEnd) continue;
+    const encoded = decodedAt(bytes, at, pathEnd);
+    if (encoded === SEMICOLON) return true;
+    if (encoded !== PERCENT || at + 4 >= pathEnd) continue;
     if (isDigit(bytes, at + 3) && isDigit(bytes, at + 4)) return true;
   }
   return false;
 }
 
 /** RFC 9112 3.2.1: what goes to an origin server is path and query. The authority stands in Host, equal byte for byte but for case. */
-function leaveOrigin(head: RequestHead): void {
+function toOriginForm(head: RequestHead): void {
   const bytes = head.bytes;
   head.targetForm = "origin";
   if (head.pathStart === head.pathEnd) {
@@ -123,10 +123,10 @@ function decode(bytes: Uint8Array, start: number, end: number, decoded: Uint8Arr
   for (let at = start; at < end; at++) {
     let byte = bytes[at] as number;
     if (byte === PERCENT) {
-      const meant = meantAt(bytes, at, end);
-      if (meant === 0) return REFUSED_TARGET;
-      if (decoded[meant] === 1) {
-        byte = meant;
+      const encoded = decodedAt(bytes, at, end);
+      if (encoded === 0) return REFUSED_TARGET;
+      if (decoded[encoded] === 1) {
+        byte = encoded;
         at += 2;
       }
     }
@@ -136,7 +136,7 @@ function decode(bytes: Uint8Array, start: number, end: number, decoded: Uint8Arr
 }
 
 /** The byte that a triplet encodes; 0: none that may be there. */
-function meantAt(bytes: Uint8Array, at: number, end: number): number {
+function decodedAt(bytes: Uint8Array, at: number, end: number): number {
   if (!isTriplet(bytes, at, end)) return 0;
   return (digitAt(bytes, at + 1) << 4) | digitAt(bytes, at + 2);
 }

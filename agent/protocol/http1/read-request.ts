@@ -24,12 +24,12 @@ const SLASH = 47;
 const STAR = 42;
 const QUESTION = 63;
 
-const word = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-const HTTP = word("http://");
-const GET = word("get");
-const HEAD = word("head");
-const CONNECT = word("connect");
-const OPTIONS = word("options");
+const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
+const HTTP = ascii("http://");
+const GET = ascii("get");
+const HEAD = ascii("head");
+const CONNECT = ascii("connect");
+const OPTIONS = ascii("options");
 
 /** Reads the head that begins at `start` into `head`. Returns the offset past it, NEED_MORE, or a refusal's code (see
  *  refusalOf), after which the connection answers and closes. `head` is only valid after an offset. */

@@ -7,7 +7,7 @@ export const foldedName = (name: string): Uint8Array =>
   Uint8Array.from(name, (c) => FOLDED[c.charCodeAt(0)] as number);
 
 /** Drops every field that some program takes for `folded`, and with `isExactKept` only those that are written otherwise than `name`. */
-export function dropDisguises(head: Head, folded: Uint8Array, keptName?: string): void {
+export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string): void {
   const { fields, bytes } = head;
   for (let i = 0; i < head.fieldCount; i++) {
     const [start, end] = [fields[i * 4] as number, fields[i * 4 + 1] as number];

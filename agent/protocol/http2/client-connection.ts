@@ -6,14 +6,14 @@ import {
   type StreamHandler,
   UNPROCESSED,
 } from "../../base/net/net.ts";
-import { ClientLane } from "./client-virtual-connection.ts";
+import { ClientVirtualConnection } from "./client-virtual-connection.ts";
 import { Http2Connection } from "./connection.ts";
 import type { Windows } from "./frames/flow-control.ts";
 import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
-import { LastWords } from "./graceful-close.ts";
+import { GracefulClose } from "./graceful-close.ts";
 import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
 import type { Http2Deps } from "./thread-state.ts";
-import type { Lane } from "./virtual-connection.ts";
+import type { VirtualConnection } from "./virtual-connection.ts";
 
 const SETTINGS = [
   [SETTING.enablePush, 0],
@@ -25,7 +25,7 @@ const NOT_BEGUN = { is: "failed", code: UNPROCESSED } as const;
 type Settings = readonly (readonly [number, number])[];
 
 /** What it says of itself. */
-export interface ClientTerms {
+export interface ClientOptions {
   readonly settings?: Settings;
   readonly windows?: Windows;
   /** Absent: it trusts that its server is there. */
@@ -44,15 +44,15 @@ export class ClientConnection extends Http2Connection {
   override readonly isServer = false;
   readonly #events: ClientEvents;
   readonly #settings: Settings;
-  readonly #all = new Set<Lane>();
-  readonly #pings: ClientTerms["pings"];
+  readonly #all = new Set<VirtualConnection>();
+  readonly #pings: ClientOptions["pings"];
   /** For the next ping, or its answer. */
-  #pulse: Timer | undefined;
+  #pingTimer: Timer | undefined;
 
   constructor(
     deps: Http2Deps,
     events: ClientEvents,
-    { settings = SETTINGS, windows, pings }: ClientTerms = {},
+    { settings = SETTINGS, windows, pings }: ClientOptions = {},
   ) {
     super(deps, windows);
     this.#pings = pings;
@@ -65,7 +65,7 @@ export class ClientConnection extends Http2Connection {
   }
 
   /** Lanes in use and idle. */
-  get laneCount(): number {
+  get vconnCount(): number {
     return this.#all.size;
   }
 
@@ -75,14 +75,14 @@ export class ClientConnection extends Http2Connection {
 
   /** A lane: onOpen or onClose(connect_failed) follows. */
   dial(handler: StreamHandler): Stream {
-    return this.adopt(new ClientLane(this, handler));
+    return this.adopt(new ClientVirtualConnection(this, handler));
   }
 
   /** The same of a lane made for it. */
-  adopt(lane: Lane): Stream {
-    this.#all.add(lane);
-    if (this.state === "open") this.soon(() => lane.opened());
-    return lane;
+  adopt(vconn: VirtualConnection): Stream {
+    this.#all.add(vconn);
+    if (this.state === "open") this.soon(() => vconn.opened());
+    return vconn;
   }
 
   /** Does the app take requests that become tunnels (RFC 8441 3); undefined: it has not said anything yet. */
@@ -91,14 +91,14 @@ export class ClientConnection extends Http2Connection {
   }
 
   override get mayOpen(): boolean {
-    return !this.isRetiring && this.lanes.size < this.peer.streamsMax;
+    return !this.isRetiring && this.vconns.size < this.peer.streamsMax;
   }
 
-  override open(lane: Lane): number {
+  override open(vconn: VirtualConnection): number {
     const { last } = this.history;
     const id = last === 0 ? 1 : last + 2;
     this.history.began(id);
-    this.lanes.set(id, lane);
+    this.vconns.set(id, vconn);
     if (id >= STREAM_ID_MAX - 1) this.#retire();
     return id;
   }
@@ -107,7 +107,7 @@ export class ClientConnection extends Http2Connection {
     if (this.state !== "connecting") return;
     this.out.preface(PREFACE);
     this.start(stream, this.#settings);
-    for (const lane of [...this.#all]) lane.opened();
+    for (const vconn of [...this.#all]) vconn.opened();
     this.#pingLater();
   }
 
@@ -115,10 +115,10 @@ export class ClientConnection extends Http2Connection {
     const pings = this.#pings;
     if (pings === undefined || this.state !== "open") return;
     const { timers } = this.deps;
-    this.#pulse = timers.after(pings.everyMs, () => {
+    this.#pingTimer = timers.after(pings.everyMs, () => {
       if (this.state !== "open") return;
       this.sendPing();
-      this.#pulse = timers.after(pings.pongWithinMs, () => this.cut());
+      this.#pingTimer = timers.after(pings.pongWithinMs, () => this.cut());
     });
   }
 
@@ -127,12 +127,13 @@ export class ClientConnection extends Http2Connection {
   }
 
   /** The head of an answer. */
-  protected override takeKnown(id: number, isLast: boolean): boolean {
-    const lane = this.lanes.get(id);
-    const known = lane instanceof ClientLane ? this.findKnown(isLast) : undefined;
-    if (known === undefined || !(lane instanceof ClientLane) || !lane.awaits(known)) return false;
-    this.enterKnown(known);
-    lane.receiveKnown(known);
+  protected override takeCached(id: number, isLast: boolean): boolean {
+    const vconn = this.vconns.get(id);
+    const known = vconn instanceof ClientVirtualConnection ? this.findCached(isLast) : undefined;
+    if (known === undefined || !(vconn instanceof ClientVirtualConnection) || !vconn.awaits(known))
+      return false;
+    this.replayCached(known);
+    vconn.receiveKnown(known);
     return true;
   }
 
@@ -143,19 +144,19 @@ export class ClientConnection extends Http2Connection {
 
   protected override onPong(): void {
     if (this.#pings === undefined) return;
-    this.#pulse?.cancel();
+    this.#pingTimer?.cancel();
     this.#pingLater();
   }
 
   /** Streams above `last` were not begun by the server: they may be asked again elsewhere (RFC 9113 6.8). */
-  protected override goneAway(last: number): void {
+  protected override onGoaway(last: number): void {
     this.#retire();
-    for (const id of this.lanes.ids()) {
+    for (const id of this.vconns.ids()) {
       if (id <= last) continue;
-      const lane = this.lanes.get(id);
-      this.lanes.delete(id);
+      const vconn = this.vconns.get(id);
+      this.vconns.delete(id);
       this.history.wasReset(id); // what is said of it all the same is nobody's
-      lane?.died(NOT_BEGUN);
+      vconn?.died(NOT_BEGUN);
     }
     this.emptied();
   }
@@ -167,18 +168,18 @@ export class ClientConnection extends Http2Connection {
   }
 
   protected override leave(stream: Stream, rest: Uint8Array): void {
-    new LastWords(stream, rest, this.deps.timers);
+    new GracefulClose(stream, rest, this.deps.timers);
   }
 
-  override left(lane: Lane): void {
-    if (this.#all.delete(lane) && this.#all.size === 0) this.#events.onEmpty(this);
+  override onVconnClosed(vconn: VirtualConnection): void {
+    if (this.#all.delete(vconn) && this.#all.size === 0) this.#events.onEmpty(this);
   }
 
   protected override ended(reason: CloseReason): void {
-    this.#pulse?.cancel();
+    this.#pingTimer?.cancel();
     this.#events.onOver(this);
     // Of what an open lane holds without a stream, nothing has left.
-    for (const lane of [...this.#all])
-      if (lane.streamId === 0) lane.died(lane.isOpen ? NOT_BEGUN : reason);
+    for (const vconn of [...this.#all])
+      if (vconn.streamId === 0) vconn.died(vconn.isOpen ? NOT_BEGUN : reason);
   }
 }

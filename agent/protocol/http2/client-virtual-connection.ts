@@ -5,14 +5,14 @@ import { InterimAllowance } from "../http1/interim.ts";
 import { REFUSED_TARGET } from "../http1/parse-error.ts";
 import { readRequestHead } from "../http1/read-request.ts";
 import type { ClientConnection } from "./client-connection.ts";
-import type { KnownHead } from "./decoded-head-cache.ts";
-import { type Mistake, readResponseFields } from "./frames/field-rules.ts";
+import type { DecodedHead } from "./decoded-head-cache.ts";
+import { readResponseFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import { blockBytesMax, writeRequestBlock } from "./from-http1.ts";
 import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { type Framing, framingOf, writeResponse, writeSwitch } from "./to-http1.ts";
-import { Lane, NOT_YET, UNTIL_ITS_END } from "./virtual-connection.ts";
+import { NOT_YET, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
 /** What an owner is told of a request for a WebSocket that cannot be asked for in HTTP/2: the app takes none, or it is none. */
 const NO_TUNNELS = "no_tunnels";
@@ -20,7 +20,7 @@ const NO_WEBSOCKET = "no_websocket";
 /** RFC 6455 4.1: 16 bytes. */
 const KEY = /^[A-Za-z0-9+/]{22}==$/;
 
-export class ClientLane extends Lane {
+export class ClientVirtualConnection extends VirtualConnection {
   readonly #connection: ClientConnection;
   readonly #interim = new InterimAllowance();
   #isHead = false;
@@ -73,7 +73,7 @@ export class ClientLane extends Lane {
     // Another protocol is not asked for: its app may ignore that (RFC 9110 7.8), and its client sees that it did.
     const isTunnel = head.isUpgrade && isWebSocket(head);
     if (isTunnel && this.#connection.offersTunnels === undefined) return NOT_YET;
-    if (isTunnel && !this.#mayAsk(head)) return headEnd;
+    if (isTunnel && !this.#mayRequestTunnel(head)) return headEnd;
     this.begin(wire.open(this));
     this.#isHead = head.isHead;
     this.#interim.begin();
@@ -87,7 +87,7 @@ export class ClientLane extends Lane {
     return headEnd;
   }
 
-  override receiveFields(fields: FieldList, isLast: boolean): Mistake | undefined {
+  override receiveFields(fields: FieldList, isLast: boolean): StreamError | undefined {
     if (this.receiving !== "head") return this.receiveTrailers(fields, isLast);
     const { facts } = this.wire.deps;
     const malformed = readResponseFields(fields, facts);
@@ -100,23 +100,23 @@ export class ClientLane extends Lane {
     const framing = isLast || isBodiless ? "none" : framingOf(facts);
     this.beginContent(framing, facts.contentLength);
     if (isLast) this.receiving = "done";
-    const { bytes, start } = this.wire.roomFor(fields);
+    const { bytes, start } = this.wire.bufferFor(fields);
     const isEmpty = isLast && !isBodiless;
     const end = writeResponse(fields, facts, framing, isEmpty, bytes, start);
-    if (this.tunnel === "none") this.#keepHead(bytes, start, end, framing, isLast);
+    if (this.tunnel === "none") this.#cacheHead(bytes, start, end, framing, isLast);
     this.settle(); // before it is shown: see receiveData()
-    this.shown.show(bytes, start, end, 0);
+    this.input.deliver(bytes, start, end, 0);
     return undefined;
   }
 
-  #keepHead(
+  #cacheHead(
     bytes: Uint8Array,
     start: number,
     end: number,
     framing: Framing,
     isLast: boolean,
   ): void {
-    const known = this.#connection.placeForHead(bytes, start, end, isLast);
+    const known = this.#connection.cacheHead(bytes, start, end, isLast);
     if (known === undefined) return;
     known.framing = framing;
     known.contentLength = this.wire.deps.facts.contentLength;
@@ -124,35 +124,35 @@ export class ClientLane extends Lane {
   }
 
   /** It is what comes next, and means what it meant when it was kept. */
-  awaits(known: KnownHead): boolean {
+  awaits(known: DecodedHead): boolean {
     return this.receiving === "head" && this.tunnel === "none" && known.isHead === this.#isHead;
   }
 
   /** As receiveFields(), of an answer's head that came so before. */
-  receiveKnown(known: KnownHead): void {
+  receiveKnown(known: DecodedHead): void {
     this.beginContent(known.framing, known.contentLength);
     if (known.isLast) this.receiving = "done";
     const { bytes, start } = this.wire.deps.stage;
     copy(known.text, 0, known.textLength, bytes, start);
     this.settle();
-    this.shown.show(bytes, start, start + known.textLength, 0);
+    this.input.deliver(bytes, start, start + known.textLength, 0);
   }
 
-  #receiveInterim(fields: FieldList): Mistake | undefined {
-    const { bytes, start } = this.wire.roomFor(fields);
+  #receiveInterim(fields: FieldList): StreamError | undefined {
+    const { bytes, start } = this.wire.bufferFor(fields);
     const end = writeResponse(fields, this.wire.deps.facts, "none", false, bytes, start);
     if (!this.#interim.spend(end - start)) return "interim_flood";
-    this.shown.show(bytes, start, end, 0);
+    this.input.deliver(bytes, start, end, 0);
     return undefined;
   }
 
-  #mayAsk(head: RequestHead): boolean {
+  #mayRequestTunnel(head: RequestHead): boolean {
     const key = head.joined("sec-websocket-key") ?? "";
     const isOne = head.method === "GET" && head.bodyKind === "none" && KEY.test(key);
     this.#key = key;
     if (isOne && this.#connection.offersTunnels === true) return true;
-    const word = isOne ? NO_TUNNELS : NO_WEBSOCKET;
-    this.cut(CODE.cancel, word, word);
+    const code = isOne ? NO_TUNNELS : NO_WEBSOCKET;
+    this.cut(CODE.cancel, code, code);
     return false;
   }
 
@@ -166,10 +166,10 @@ export class ClientLane extends Lane {
     this.tunnel = "open";
     this.beginContent("tunnel", 0);
     if (isLast) this.receiving = "done";
-    const { bytes, start } = this.wire.roomFor(fields);
+    const { bytes, start } = this.wire.bufferFor(fields);
     const accept = webSocketKeys.acceptOf(this.#key);
-    this.shown.show(bytes, start, writeSwitch(fields, facts, accept, bytes, start), 0);
-    if (isLast) this.shown.end();
+    this.input.deliver(bytes, start, writeSwitch(fields, facts, accept, bytes, start), 0);
+    if (isLast) this.input.end();
   }
 
   /** The app answers as it would any request, and nothing will be said in the tunnel. */

@@ -8,7 +8,7 @@
 
 import {
   type CloseReason,
-  EDIT_ROOM,
+  EDIT_HEADROOM,
   type Stream,
   type StreamHandler,
 } from "../../base/net/net.ts";
@@ -21,7 +21,7 @@ import {
   FLAG,
   FRAME,
   type Frame,
-  WINDOW_AT_FIRST,
+  INITIAL_WINDOW,
   WINDOW_MAX,
   writeWord,
 } from "./frames/frame.ts";
@@ -35,7 +35,7 @@ import { isWithin } from "./nested-input.ts";
 import { StreamTable } from "./stream-table.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import { headBytesMax } from "./to-http1.ts";
-import type { Lane } from "./virtual-connection.ts";
+import type { VirtualConnection } from "./virtual-connection.ts";
 
 /** Content that leaves in pieces no larger, because the peer's window has no room for more, earns the peer nothing: who gives it credit by
  *  the byte makes us send a frame for each. */
@@ -45,20 +45,20 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   abstract readonly isServer: boolean;
   readonly deps: Http2Deps;
   readonly out: FrameWriter;
-  protected readonly lanes = new StreamTable<Lane>();
+  protected readonly vconns = new StreamTable<VirtualConnection>();
   protected readonly peer = new PeerSettings();
   protected readonly history = new StreamHistory();
   protected stream: Stream | undefined;
   protected state: "connecting" | "open" | "over" = "connecting";
   isRetiring = false;
-  sendWindow = WINDOW_AT_FIRST;
+  sendWindow = INITIAL_WINDOW;
   readonly windows: Windows;
   #receiveWindow: number;
   #consumedBytes = 0;
-  readonly #waiting: Lane[] = [];
+  readonly #waiting: VirtualConnection[] = [];
   #isWakeDue = false;
   /** The next block says that our table is empty: the first, and each behind a change of what the peer allows (RFC 9113 4.3.1). */
-  #saysTable = true;
+  #mustSendTableSize = true;
   /** Made once: each stream that ends asks for them. */
   readonly #wakeTask = (): void => this.#wake();
   readonly #emptyTask = (): void => this.emptied();
@@ -88,7 +88,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     return this.stream?.peerPort ?? 0;
   }
   get streamCount(): number {
-    return this.lanes.size;
+    return this.vconns.size;
   }
   // ---- what lanes ask for
 
@@ -106,30 +106,30 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     return this.state === "open" && this.out.room > 0;
   }
   get pieceBytesMax(): number {
-    return this.deps.stage.end - this.deps.stage.start - EDIT_ROOM;
+    return this.deps.stage.end - this.deps.stage.start - EDIT_HEADROOM;
   }
   /** May a stream of ours begin now; see ClientConnection. */
   get mayOpen(): boolean {
     return false;
   }
-  open(_lane: Lane): number {
+  open(_vconn: VirtualConnection): number {
     return 0;
   }
 
   /** Where to write a head or trailers: the stage, or an array of its own when it is long. */
-  roomFor(fields: FieldList): { readonly bytes: Uint8Array; readonly start: number } {
+  bufferFor(fields: FieldList): { readonly bytes: Uint8Array; readonly start: number } {
     const most = headBytesMax(fields);
     return most <= this.pieceBytesMax
       ? this.deps.stage
-      : { bytes: new Uint8Array(most + EDIT_ROOM), start: 0 };
+      : { bytes: new Uint8Array(most + EDIT_HEADROOM), start: 0 };
   }
 
   /** Where in `out` a block of at most so many bytes may be built. */
   beginBlock(bytesMax: number): number {
-    this.guard.moved();
+    this.guard.onProgress();
     const at = this.out.beginBlock(bytesMax + 1);
-    if (!this.#saysTable) return at;
-    this.#saysTable = false;
+    if (!this.#mustSendTableSize) return at;
+    this.#mustSendTableSize = false;
     this.out.bytes[at] = NO_TABLE;
     return at + 1;
   }
@@ -141,15 +141,15 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
 
   /** Content left, `most` of it could have. */
   sentContent(bytes: number, most: number): void {
-    if (bytes < most || bytes >= DRIP_BYTES) this.guard.moved();
+    if (bytes < most || bytes >= DRIP_BYTES) this.guard.onProgress();
   }
 
   /** Calls its writable() once there may be room. */
-  wait(lane: Lane): void {
-    if (lane.isWaiting) return;
-    lane.isWaiting = true;
-    if (lane.isBlocked) return; // its own window's credit wakes it
-    this.#waiting.push(lane);
+  wait(vconn: VirtualConnection): void {
+    if (vconn.isWaiting) return;
+    vconn.isWaiting = true;
+    if (vconn.isBlocked) return; // its own window's credit wakes it
+    this.#waiting.push(vconn);
     if (this.out.isFull) this.wakeSoon(); // behind the flush that is due
   }
 
@@ -161,25 +161,25 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
 
   #wake(): void {
     this.#isWakeDue = false;
-    for (let turns = this.#waiting.length; turns > 0 && this.canSend; turns--)
+    for (let remaining = this.#waiting.length; remaining > 0 && this.canSend; remaining--)
       this.#waiting.shift()?.writable();
   }
 
   /** The lane's stream is over; `lane`: it is free for the next. */
-  forget(id: number, lane: Lane | undefined): void {
-    this.lanes.delete(id);
+  forget(id: number, vconn: VirtualConnection | undefined): void {
+    this.vconns.delete(id);
     this.wakeSoon();
-    if (lane !== undefined) this.idleAgain(lane);
+    if (vconn !== undefined) this.onIdle(vconn);
     this.#settleEmpty();
   }
 
   /** For the server: a lane that the next stream may take. */
-  idleAgain(_lane: Lane): void {}
+  onIdle(_vconn: VirtualConnection): void {}
   /** Its owner has left it, or it died. */
-  left(_lane: Lane): void {}
+  onVconnClosed(_vconn: VirtualConnection): void {}
   /** No stream is under way. */
   protected emptied(): void {
-    if (this.isRetiring && this.lanes.size === 0) this.end();
+    if (this.isRetiring && this.vconns.size === 0) this.end();
   }
 
   resetStream(id: number, code: number): void {
@@ -213,7 +213,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.out.bytes[at + 6 * i + 1] = name;
       writeWord(this.out.bytes, at + 6 * i + 2, value);
     });
-    this.out.word(FRAME.windowUpdate, 0, this.windows.connection - WINDOW_AT_FIRST);
+    this.out.word(FRAME.windowUpdate, 0, this.windows.connection - INITIAL_WINDOW);
     this.out.open(stream);
   }
 
@@ -253,10 +253,10 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.isRetiring = true;
     this.stopReading();
     this.out.stop();
-    const lanes = this.lanes.values();
-    this.lanes.clear();
+    const vconns = this.vconns.values();
+    this.vconns.clear();
     this.ended(reason);
-    for (const lane of lanes) lane.died(reason);
+    for (const vconn of vconns) vconn.died(reason);
   }
 
   /** It is over: its idle lanes are the subclass's. */
@@ -294,12 +294,12 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   // ---- frames
 
   protected override onFields(id: number, fields: FieldList, isLast: boolean): void {
-    const lane = this.lanes.get(id);
-    if (lane === undefined) {
+    const vconn = this.vconns.get(id);
+    if (vconn === undefined) {
       this.onNewFields(id, isLast);
       return;
     }
-    const wrong = fields.isTooLong ? "fields_too_long" : lane.receiveFields(fields, isLast);
+    const wrong = fields.isTooLong ? "fields_too_long" : vconn.receiveFields(fields, isLast);
     if (wrong !== undefined) this.refuseStream(id, codeOf(wrong), wrong);
   }
 
@@ -308,7 +308,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
 
   /** Of a stream that is over: not a mistake if we reset it, and the peer could not know. */
   protected late(id: number): void {
-    if (this.history.mayHearLate(id)) this.spendIdle("late_frames");
+    if (this.history.allowsLateFrames(id)) this.spendIdle("late_frames");
     else this.fail(CODE.streamClosed, "stream_closed");
   }
 
@@ -324,15 +324,15 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.fail(CODE.flowControlError, "flow_control");
       return;
     }
-    const lane = this.lanes.get(id);
-    if (lane === undefined) {
+    const vconn = this.vconns.get(id);
+    if (vconn === undefined) {
       this.consumed(length);
       this.late(id);
       return;
     }
-    if (start < end) this.guard.moved();
+    if (start < end) this.guard.onProgress();
     const isEnd = (flags & FLAG.endStream) !== 0;
-    const wrong = lane.receiveData(bytes, start, end, length, isEnd, isEditable);
+    const wrong = vconn.receiveData(bytes, start, end, length, isEnd, isEditable);
     if (wrong === undefined) return;
     this.consumed(length);
     this.refuseStream(id, codeOf(wrong), wrong);
@@ -345,16 +345,16 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.fail(CODE.enhanceYourCalm, "made_you_reset");
       return;
     }
-    const lane = this.lanes.get(id);
-    this.lanes.delete(id);
+    const vconn = this.vconns.get(id);
+    this.vconns.delete(id);
     this.resetStream(id, code);
-    lane?.died({ is: "failed", code: "EPROTO" });
+    vconn?.died({ is: "failed", code: "EPROTO" });
     this.#settleEmpty();
   }
 
   protected override onReset(id: number, code: number): void {
-    const lane = this.lanes.get(id);
-    if (lane === undefined) {
+    const vconn = this.vconns.get(id);
+    if (vconn === undefined) {
       this.spendIdle("late_frames");
       return;
     }
@@ -362,25 +362,25 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.fail(CODE.enhanceYourCalm, "rapid_reset");
       return;
     }
-    this.lanes.delete(id);
-    lane.peerReset(code);
+    this.vconns.delete(id);
+    vconn.peerReset(code);
     this.wakeSoon();
     this.#settleEmpty();
   }
 
   protected override onPriority(id: number, isWellFormed: boolean): void {
     if (isWellFormed) return;
-    if (this.lanes.has(id)) this.refuseStream(id, CODE.frameSizeError, "frame_size");
+    if (this.vconns.has(id)) this.refuseStream(id, CODE.frameSizeError, "frame_size");
     else this.sizeError();
   }
 
   protected override onSettings(bytes: Uint8Array, start: number, end: number): void {
     const before = this.peer.initialWindow;
     const refused = this.peer.read(bytes, start, end, this.isServer);
-    if (this.peer.hasResizedTable) this.#saysTable = true;
+    if (this.peer.hasResizedTable) this.#mustSendTableSize = true;
     const change = this.peer.initialWindow - before;
     if (refused !== undefined) this.fail(refused, "settings");
-    else if (change !== 0 && this.lanes.values().some((lane) => !lane.credited(change)))
+    else if (change !== 0 && this.vconns.values().some((vconn) => !vconn.credited(change)))
       this.fail(CODE.flowControlError, "flow_control");
     else {
       this.out.frame(FRAME.settings, FLAG.ack, 0, 0);
@@ -405,12 +405,12 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       else if (this.sendWindow > WINDOW_MAX) this.fail(CODE.flowControlError, "flow_control");
       else this.wakeSoon();
     } else if (bytes === 0) {
-      if (this.lanes.has(id)) this.refuseStream(id, CODE.protocolError, "window_update");
-    } else if (this.lanes.get(id)?.credited(bytes) === false)
+      if (this.vconns.has(id)) this.refuseStream(id, CODE.protocolError, "window_update");
+    } else if (this.vconns.get(id)?.credited(bytes) === false)
       this.refuseStream(id, CODE.flowControlError, "flow_control");
   }
 
   #settleEmpty(): void {
-    if (this.lanes.size === 0) this.soon(this.#emptyTask);
+    if (this.vconns.size === 0) this.soon(this.#emptyTask);
   }
 }

@@ -3,8 +3,8 @@ import fc from "fast-check";
 import { frameOf } from "../../../test/support/http/http2-end.ts";
 import {
   HEADERS_MAX,
-  LaneEnd,
   ServerEnd,
+  VirtualConnectionEnd,
 } from "../../../test/support/http/virtual-connection-end.ts";
 import { bytesOf, readLatin1 } from "../../base/bytes.ts";
 import { ClientConnection } from "./client-connection.ts";
@@ -16,16 +16,16 @@ import { framingOf, writeRequest, writeResponse } from "./to-http1.ts";
 
 class Server extends ServerEnd {
   /** What it makes of a request. */
-  ask(id: number, block: Uint8Array, isLast: boolean): readonly string[] {
-    this.shown = [];
-    this.hear(id, block, isLast);
-    return this.shown;
+  request(id: number, block: Uint8Array, isLast: boolean): readonly string[] {
+    this.delivered = [];
+    this.receiveHeaders(id, block, isLast);
+    return this.delivered;
   }
 }
 
-class Client extends LaneEnd {
+class Client extends VirtualConnectionEnd {
   readonly #connection: ClientConnection;
-  #asked = -1;
+  #streamId = -1;
 
   constructor() {
     super();
@@ -38,20 +38,20 @@ class Client extends LaneEnd {
   }
 
   /** What it makes of an answer. */
-  answer(method: string, block: Uint8Array, isLast: boolean): readonly string[] {
-    this.shown = [];
-    const lane = this.#connection.dial(this.notes);
+  respond(method: string, block: Uint8Array, isLast: boolean): readonly string[] {
+    this.delivered = [];
+    const virtual = this.#connection.dial(this.recorder);
     this.receive(new Uint8Array(0));
     const request = bytesOf(`${method} / HTTP/1.1\r\nhost: app\r\n\r\n`);
-    expect(lane.write(request, 0, request.length)).toBe(request.length);
-    this.#asked += 2;
-    this.hear(this.#asked, block, isLast);
-    return this.shown;
+    expect(virtual.write(request, 0, request.length)).toBe(request.length);
+    this.#streamId += 2;
+    this.receiveHeaders(this.#streamId, block, isLast);
+    return this.delivered;
   }
 }
 
 /** What each answer means when its block is decoded, whatever was before. */
-function answerReader(): (method: string, block: Uint8Array, isLast: boolean) => string {
+function responseReader(): (method: string, block: Uint8Array, isLast: boolean) => string {
   const decoder = new HpackDecoder();
   const fields = new FieldList(HEADERS_MAX);
   const facts = new MessageFacts();
@@ -96,7 +96,7 @@ const TWO_ENTRIES = Uint8Array.of(
   ...[0x40, ...text("b"), ...text("2")],
 );
 
-const TWO_ANSWERED = Uint8Array.of(
+const TWO_RESPONSE_ENTRIES = Uint8Array.of(
   ...[0x88, 0x40, ...text("a"), ...text("1")],
   ...[0x40, ...text("b"), ...text("2")],
 );
@@ -107,17 +107,17 @@ test("a block said again means what it means now: the table may have changed bet
     Uint8Array.of(...FIRST, ...ROOT, 0x40, ...text("a"), ...text(value));
   const newest = Uint8Array.of(...FIRST, ...ROOT, 0xbe);
   const head = (value: string) => `GET / HTTP/1.1\r\nhost: app\r\na: ${value}\r\n\r\n`;
-  expect(server.ask(1, insert("x"), true)).toEqual([head("x")]);
-  for (const id of [3, 5, 7]) expect(server.ask(id, newest, true)).toEqual([head("x")]);
-  expect(server.ask(9, newest, false)).toEqual([
+  expect(server.request(1, insert("x"), true)).toEqual([head("x")]);
+  for (const id of [3, 5, 7]) expect(server.request(id, newest, true)).toEqual([head("x")]);
+  expect(server.request(9, newest, false)).toEqual([
     head("x").replace("\r\n\r\n", "\r\ntransfer-encoding: chunked\r\n\r\n"),
   ]);
-  expect(server.ask(11, insert("y"), true)).toEqual([head("y")]);
-  for (const id of [13, 15]) expect(server.ask(id, newest, true)).toEqual([head("y")]);
+  expect(server.request(11, insert("y"), true)).toEqual([head("y")]);
+  for (const id of [13, 15]) expect(server.request(id, newest, true)).toEqual([head("y")]);
   // An empty table: the index is nobody's.
   const emptied = Uint8Array.of(0x20, ...FIRST, ...ROOT);
-  expect(server.ask(17, emptied, true)).toEqual(["GET / HTTP/1.1\r\nhost: app\r\n\r\n"]);
-  expect(server.ask(19, newest, true)).toEqual(["compression"]);
+  expect(server.request(17, emptied, true)).toEqual(["GET / HTTP/1.1\r\nhost: app\r\n\r\n"]);
+  expect(server.request(19, newest, true)).toEqual(["compression"]);
   expect(server.isOver).toBe(true);
 });
 
@@ -129,14 +129,14 @@ test("numbers that a client may not use are refused for known heads as for other
     [0, "stream_zero"],
   ] as const) {
     const server = new Server();
-    for (const known of [1, 5]) expect(server.ask(known, block, true)).toHaveLength(1);
-    const refused = server.ask(id, block, true);
+    for (const known of [1, 5]) expect(server.request(known, block, true)).toHaveLength(1);
+    const refused = server.request(id, block, true);
     expect([refused, server.isOver]).toEqual([[id === 3 ? "stream_id" : wrong], true]);
   }
 });
 
 /** Few blocks, said again and again; each begins as told. */
-function saidAgain(first: readonly number[], second: readonly (readonly number[])[]) {
+function repeatedBlocks(first: readonly number[], second: readonly (readonly number[])[]) {
   const part = fc.oneof(
     fc.constantFrom([0xbe], [0xbe], [0xbf]), // of the dynamic table
     fc
@@ -162,53 +162,60 @@ function saidAgain(first: readonly number[], second: readonly (readonly number[]
 }
 
 test("whatever is said again and again, each head is the one that decoding it gives", () => {
-  const said = saidAgain(FIRST, [ROOT, [0x04, ...text("/b")], [0x44, ...text("/c")], []]);
-  let shown = 0;
+  const sequence = repeatedBlocks(FIRST, [ROOT, [0x04, ...text("/b")], [0x44, ...text("/c")], []]);
+  let delivered = 0;
   fc.assert(
-    fc.property(said, (blocks) => {
+    fc.property(sequence, (blocks) => {
       const server = new Server();
       const meaning = reader();
       for (const [i, [bytes, isLast]] of [[TWO_ENTRIES, true] as const, ...blocks].entries()) {
         const wanted = meaning(bytes, isLast);
-        expect(server.ask(2 * i + 1, bytes, isLast)).toEqual([wanted]);
+        expect(server.request(2 * i + 1, bytes, isLast)).toEqual([wanted]);
         if (wanted === "compression") break;
-        if (wanted.startsWith("GET")) shown++;
+        if (wanted.startsWith("GET")) delivered++;
       }
     }),
     { numRuns: 150, seed: 9 },
   );
-  expect(shown).toBeGreaterThan(300);
+  expect(delivered).toBeGreaterThan(300);
 });
 
 test("and so of answers, whose fields enter the table each time they are said", () => {
   const status = [[0x88], [0x8b], [0x08, ...text("207")], [0x48, ...text("207")], []];
-  const said = saidAgain([], status);
-  let shown = 0;
+  const sequence = repeatedBlocks([], status);
+  let delivered = 0;
   fc.assert(
-    fc.property(said, fc.array(fc.boolean(), { minLength: 41, maxLength: 41 }), (blocks, heads) => {
-      const client = new Client();
-      const meaning = answerReader();
-      for (const [i, [bytes, isLast]] of [[TWO_ANSWERED, true] as const, ...blocks].entries()) {
-        const method = heads[i] === true ? "HEAD" : "GET";
-        const wanted = meaning(method, bytes, isLast);
-        expect(client.answer(method, bytes, isLast)).toEqual([wanted]);
-        if (wanted === "compression") break;
-        if (wanted.startsWith("HTTP")) shown++;
-      }
-    }),
+    fc.property(
+      sequence,
+      fc.array(fc.boolean(), { minLength: 41, maxLength: 41 }),
+      (blocks, heads) => {
+        const client = new Client();
+        const meaning = responseReader();
+        for (const [i, [bytes, isLast]] of [
+          [TWO_RESPONSE_ENTRIES, true] as const,
+          ...blocks,
+        ].entries()) {
+          const method = heads[i] === true ? "HEAD" : "GET";
+          const wanted = meaning(method, bytes, isLast);
+          expect(client.respond(method, bytes, isLast)).toEqual([wanted]);
+          if (wanted === "compression") break;
+          if (wanted.startsWith("HTTP")) delivered++;
+        }
+      },
+    ),
     { numRuns: 150, seed: 9 },
   );
-  expect(shown).toBeGreaterThan(300);
+  expect(delivered).toBeGreaterThan(300);
 });
 
 test("fields that each answer enters push out what was there before, known or not", () => {
   const client = new Client();
-  const meaning = answerReader();
+  const meaning = responseReader();
   const large = (value: string) =>
     Uint8Array.of(0x88, 0x40, ...text("a"), ...text(value.repeat(60)));
   const oldest = Uint8Array.of(0x88, 0xbf); // 62 + 1
   for (let i = 0; i < 100; i++) {
     const block = i % 10 === 9 ? oldest : large(i % 3 === 0 ? "x" : "y");
-    expect(client.answer("GET", block, true)).toEqual([meaning("GET", block, true)]);
+    expect(client.respond("GET", block, true)).toEqual([meaning("GET", block, true)]);
   }
 });

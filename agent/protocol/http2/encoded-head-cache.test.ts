@@ -8,18 +8,18 @@ import type { Stream, StreamHandler } from "../../base/net/net.ts";
 /** A connection that is asked, and answers as told. */
 class Server extends ServerEnd {
   #id = -1;
-  #lane: Stream | undefined;
-  protected override readonly notes: StreamHandler = {
+  #stream: Stream | undefined;
+  protected override readonly recorder: StreamHandler = {
     ...IGNORE,
-    onData: (lane) => this.#take(lane),
+    onData: (stream) => this.#take(stream),
   };
 
-  #take(lane: Stream): void {
-    this.#lane = lane;
+  #take(stream: Stream): void {
+    this.#stream = stream;
   }
 
   /** What is written of an answer on the next stream, in pieces of at most so many bytes. */
-  answer(method: string, text: string, most: number): readonly number[] {
+  respond(method: string, text: string, most: number): readonly number[] {
     this.#id += 2;
     const request = [
       [":method", method],
@@ -27,11 +27,11 @@ class Server extends ServerEnd {
       [":authority", "app"],
       [":path", "/"],
     ] as const;
-    this.hear(this.#id, blockOf(request), true);
+    this.receiveHeaders(this.#id, blockOf(request), true);
     this.written = [];
     const bytes = bytesOf(text);
     for (let at = 0; at < bytes.length; at += most)
-      this.#lane?.write(bytes, at, Math.min(bytes.length, at + most));
+      this.#stream?.write(bytes, at, Math.min(bytes.length, at + most));
     this.receive(new Uint8Array(0));
     return this.written;
   }
@@ -45,7 +45,7 @@ const BODIES = [
 ] as const;
 
 test("an answer is said as if none had been said before, whatever was", () => {
-  const answer = fc
+  const response = fc
     .tuple(
       fc.constantFrom("200 OK", "404 Not Found", "204 No Content"),
       fc.subarray(FIELDS),
@@ -59,21 +59,21 @@ test("an answer is said as if none had been said before, whatever was", () => {
       const content = isBodiless || method === "HEAD" ? "" : body;
       return { method, text: interim + lines.join("\r\n") + content };
     });
-  const said = fc
-    .array(answer, { minLength: 1, maxLength: 4 })
-    .chain((answers) => fc.array(fc.constantFrom(...answers), { minLength: 1, maxLength: 20 }));
+  const sequence = fc
+    .array(response, { minLength: 1, maxLength: 4 })
+    .chain((responses) => fc.array(fc.constantFrom(...responses), { minLength: 1, maxLength: 20 }));
   fc.assert(
-    fc.property(said, fc.constantFrom(1_000, 1_000, 7), (answers, most) => {
+    fc.property(sequence, fc.constantFrom(1_000, 1_000, 7), (responses, most) => {
       const server = new Server();
-      for (const [i, { method, text }] of answers.entries()) {
+      for (const [i, { method, text }] of responses.entries()) {
         const alone = new Server();
         for (let before = 0; before < i; before++)
-          alone.answer(
+          alone.respond(
             "GET",
             `HTTP/1.1 200 OK\r\nx: ${before}\r\ncontent-length: 0\r\n\r\n`,
             1_000,
           );
-        expect(server.answer(method, text, most)).toEqual([...alone.answer(method, text, most)]);
+        expect(server.respond(method, text, most)).toEqual([...alone.respond(method, text, most)]);
       }
     }),
     { numRuns: 60, seed: 4 },

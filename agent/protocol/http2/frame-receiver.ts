@@ -3,7 +3,7 @@
 //
 // Bounds: one header block of BLOCK_BYTES_MAX in at most CONTINUATIONS_MAX frames more; frames that move nothing, see agent/protocol/http2/frames/flood-guard.ts.
 
-import { ANY_TABLE, type KnownHead, KnownHeads } from "./decoded-head-cache.ts";
+import { ANY_TABLE, type DecodedHead, DecodedHeadCache } from "./decoded-head-cache.ts";
 import { FloodGuard } from "./frames/flood-guard.ts";
 import {
   CODE,
@@ -53,7 +53,7 @@ export abstract class FrameReceiver implements FrameEvents {
   #blockStream = 0;
   #blockEnds = false;
   #blockBegan = 0;
-  readonly #known = new KnownHeads();
+  readonly #headCache = new DecodedHeadCache();
   /** Where the block at hand lies, and the table as it was before. */
   readonly #at: Block = { bytes: NO_BYTES, start: 0, end: 0, tableRevision: 0 };
 
@@ -99,7 +99,7 @@ export abstract class FrameReceiver implements FrameEvents {
     isEditable: boolean,
   ): void;
   /** Whether the block at hand is one of findKnown(), and all that follows from it was done: it is not decoded. */
-  protected abstract takeKnown(id: number, isLast: boolean): boolean;
+  protected abstract takeCached(id: number, isLast: boolean): boolean;
   protected abstract onReset(id: number, code: number): void;
   protected abstract onPriority(id: number, isWellFormed: boolean): void;
   protected abstract onSettings(bytes: Uint8Array, start: number, end: number): void;
@@ -107,7 +107,7 @@ export abstract class FrameReceiver implements FrameEvents {
   /** An answer to a ping of ours. */
   protected abstract onPong(): void;
   /** The peer takes no streams of ours above `last`. */
-  protected abstract goneAway(last: number): void;
+  protected abstract onGoaway(last: number): void;
   /** `id` 0: of the connection. */
   protected abstract onWindow(id: number, bytes: number): void;
 
@@ -271,27 +271,27 @@ export abstract class FrameReceiver implements FrameEvents {
     at.start = start;
     at.end = end;
     at.tableRevision = this.#decoder.table.revision;
-    if (!this.takeKnown(this.#blockStream, this.#blockEnds)) this.#decodeNew(bytes, start, end);
+    if (!this.takeCached(this.#blockStream, this.#blockEnds)) this.#decodeNew(bytes, start, end);
     at.bytes = NO_BYTES; // one that was gathered is let go
   }
 
   /** What the block at hand was found to mean before. Who takes it says so by enterKnown(). */
-  protected findKnown(isLast: boolean): KnownHead | undefined {
+  protected findCached(isLast: boolean): DecodedHead | undefined {
     const { bytes, start, end, tableRevision } = this.#at;
-    return this.#known.find(bytes, start, end, isLast, tableRevision);
+    return this.#headCache.find(bytes, start, end, isLast, tableRevision);
   }
 
   /** The table becomes what the block would have made of it. */
-  protected enterKnown(known: KnownHead): void {
-    if (known.entries.count > 0) this.#decoder.enter(known.entries);
+  protected replayCached(known: DecodedHead): void {
+    if (known.entries.count > 0) this.#decoder.replayInsertions(known.entries);
   }
 
   /** The head of the block at hand was written as text[from..to). Undefined: it is not to be kept. */
-  placeForHead(text: Uint8Array, from: number, to: number, isLast: boolean): KnownHead | undefined {
+  cacheHead(text: Uint8Array, from: number, to: number, isLast: boolean): DecodedHead | undefined {
     const { bytes, start, end, tableRevision } = this.#at;
-    const known = this.#known.place(bytes, start, end, isLast, text, from, to);
+    const known = this.#headCache.insert(bytes, start, end, isLast, text, from, to);
     if (known === undefined) return undefined;
-    if (this.#decoder.keepEntered(this.#fields, known.entries)) known.tableRevision = ANY_TABLE;
+    if (this.#decoder.saveInsertions(this.#fields, known.entries)) known.tableRevision = ANY_TABLE;
     else if (tableRevision === this.#decoder.table.revision) {
       known.entries.clear();
       known.tableRevision = tableRevision;
@@ -313,10 +313,10 @@ export abstract class FrameReceiver implements FrameEvents {
   }
 
   #onSettings(frame: Readonly<Frame>, bytes: Uint8Array, start: number, end: number): void {
-    const isAnswer = (frame.flags & FLAG.ack) !== 0;
+    const isAck = (frame.flags & FLAG.ack) !== 0;
     if (frame.stream !== 0) this.fail(CODE.protocolError, "settings");
-    else if (isAnswer ? frame.length !== 0 : frame.length % 6 !== 0) this.sizeError();
-    else if (this.spendIdle("settings_flood") && !isAnswer) {
+    else if (isAck ? frame.length !== 0 : frame.length % 6 !== 0) this.sizeError();
+    else if (this.spendIdle("settings_flood") && !isAck) {
       this.#hasSettings = true;
       this.onSettings(bytes, start, end);
     }
@@ -333,7 +333,7 @@ export abstract class FrameReceiver implements FrameEvents {
   #onGoaway(frame: Readonly<Frame>, bytes: Uint8Array, start: number): void {
     if (frame.stream !== 0) this.fail(CODE.protocolError, "stream_zero");
     else if (frame.length < 8) this.sizeError();
-    else if (this.spendIdle("goaway_flood")) this.goneAway(readWord(bytes, start) & STREAM_ID_MAX);
+    else if (this.spendIdle("goaway_flood")) this.onGoaway(readWord(bytes, start) & STREAM_ID_MAX);
   }
 
   #onWindowUpdate(frame: Readonly<Frame>, bytes: Uint8Array, start: number): void {

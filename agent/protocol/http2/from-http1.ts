@@ -35,14 +35,14 @@ export const blockBytesMax = (head: Head): number =>
 /** `asksTunnel`: for a WebSocket, RFC 8441 5. Returns where the block ended. */
 export function writeRequestBlock(
   head: RequestHead,
-  asksTunnel: boolean,
+  isTunnel: boolean,
   out: Uint8Array,
   to: number,
 ): number {
   const { bytes, methodStart, methodEnd, targetStart, targetEnd } = head;
   const { method } = head;
   let at = to;
-  if (asksTunnel) at = writeConnect(out, at);
+  if (isTunnel) at = writeConnect(out, at);
   else if (method === "GET") at = writeIndexed(out, at, GET);
   else if (method === "POST") at = writeIndexed(out, at, POST);
   else at = writeNamed(out, at, METHOD, bytes, methodStart, methodEnd);
@@ -51,7 +51,7 @@ export function writeRequestBlock(
   else at = writeNamed(out, at, PATH, bytes, targetStart, targetEnd);
   if (head.hostEnd > head.hostStart)
     at = writeNamed(out, at, AUTHORITY, bytes, head.hostStart, head.hostEnd);
-  const skipped = asksTunnel ? NOT_IN_A_TUNNELS_HEAD : NO_NAMES;
+  const skipped = isTunnel ? NOT_IN_A_TUNNELS_HEAD : NO_NAMES;
   return writeFields(head, out, at, head.hostField, head.upgradeField, skipped);
 }
 

@@ -5,7 +5,7 @@ import type { Stream, StreamHandler } from "../../base/net/net.ts";
 
 const LINGER_MS = 1_000;
 
-export class LastWords implements StreamHandler {
+export class GracefulClose implements StreamHandler {
   readonly #stream: Stream;
   readonly #deadline: Timer;
   #rest: Uint8Array;

@@ -1,15 +1,15 @@
 // The accepting side of an HTTP/2 connection: streams of a client come to lanes, which are given to the owner when they are new.
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Http2Connection } from "./connection.ts";
-import type { KnownHead } from "./decoded-head-cache.ts";
-import type { Mistake } from "./frames/field-rules.ts";
+import type { DecodedHead } from "./decoded-head-cache.ts";
+import type { StreamError } from "./frames/field-rules.ts";
 import type { Windows } from "./frames/flow-control.ts";
 import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
 import { writeStatus } from "./from-http1.ts";
 import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
-import { ServerLane } from "./server-virtual-connection.ts";
+import { ServerVirtualConnection } from "./server-virtual-connection.ts";
 import type { Http2Deps } from "./thread-state.ts";
-import type { Lane } from "./virtual-connection.ts";
+import type { VirtualConnection } from "./virtual-connection.ts";
 
 /** Of a client, open at once. */
 export const STREAMS_MAX = 250;
@@ -28,7 +28,7 @@ export interface LeftStream {
 
 export interface ServerEvents {
   /** A new lane: its handler must be set, or it is closed, and the stream is refused. */
-  onLane(lane: Stream): boolean;
+  onVirtualConnection(vconn: Stream): boolean;
   /** Bytes came or went: not idle. */
   onActive(): void;
   /** `left`: all was said on that stream but for `rest`, which it has not taken, and who closes it should listen a while. Undefined: it is
@@ -39,8 +39,8 @@ export interface ServerEvents {
 export class ServerConnection extends Http2Connection {
   override readonly isServer = true;
   readonly #events: ServerEvents;
-  readonly #idle: ServerLane[] = [];
-  readonly #all = new Set<Lane>();
+  readonly #idle: ServerVirtualConnection[] = [];
+  readonly #all = new Set<VirtualConnection>();
   #prefaceLeft = PREFACE.length;
   #left: LeftStream | undefined;
   /** `asked`: GOAWAY is out, and a ping is under way behind which no stream comes that the client could have begun before it read it. */
@@ -73,7 +73,7 @@ export class ServerConnection extends Http2Connection {
   }
 
   /** A request came, whatever became of it. */
-  get hasAsked(): boolean {
+  get hasRequests(): boolean {
     return this.history.last > 0;
   }
 
@@ -88,63 +88,63 @@ export class ServerConnection extends Http2Connection {
   }
 
   /** A request, of which everything else is looked at as ever. */
-  protected override takeKnown(id: number, isLast: boolean): boolean {
-    const known = this.lanes.has(id) ? undefined : this.findKnown(isLast);
+  protected override takeCached(id: number, isLast: boolean): boolean {
+    const known = this.vconns.has(id) ? undefined : this.findCached(isLast);
     if (known === undefined) return false;
-    this.enterKnown(known);
+    this.replayCached(known);
     this.onNewFields(id, isLast, known);
     return true;
   }
 
-  protected override onNewFields(id: number, isLast: boolean, known?: KnownHead): void {
+  protected override onNewFields(id: number, isLast: boolean, known?: DecodedHead): void {
     if (id % 2 === 0) this.fail(CODE.protocolError, "stream_id");
     else if (this.history.wasSkipped(id)) this.fail(CODE.protocolError, "stream_id");
     else if (id <= this.history.last || this.#retirement === "said") this.late(id);
     else {
       this.history.began(id);
-      this.guard.moved();
-      if (this.lanes.size >= STREAMS_MAX) this.refuseStream(id, CODE.refusedStream, "streams_max");
+      this.guard.onProgress();
+      if (this.vconns.size >= STREAMS_MAX) this.refuseStream(id, CODE.refusedStream, "streams_max");
       else if (known === undefined && this.deps.fields.isTooLong)
-        this.answer(id, FIELDS_TOO_LONG, "fields_too_long");
+        this.respond(id, FIELDS_TOO_LONG, "fields_too_long");
       else this.serveStream(id, isLast, known);
     }
   }
 
   /** A stream begins, whose head is in `deps.fields`, or known. */
-  protected serveStream(id: number, isLast: boolean, known?: KnownHead): void {
-    const lane = this.#takeLane();
-    if (lane === undefined) {
+  protected serveStream(id: number, isLast: boolean, known?: DecodedHead): void {
+    const vconn = this.#takeVconn();
+    if (vconn === undefined) {
       this.refuseStream(id, CODE.refusedStream, "connections_max");
       return;
     }
-    this.lanes.set(id, lane);
+    this.vconns.set(id, vconn);
     const malformed =
-      known === undefined ? lane.open(id, this.deps.fields, isLast) : lane.openKnown(id, known);
+      known === undefined ? vconn.open(id, this.deps.fields, isLast) : vconn.openCached(id, known);
     if (malformed === undefined) return;
-    this.lanes.delete(id);
-    this.#idle.push(lane); // it was shown nothing
-    if (malformed === "protocol_unsupported") this.answer(id, NOT_IMPLEMENTED, malformed);
+    this.vconns.delete(id);
+    this.#idle.push(vconn); // it was shown nothing
+    if (malformed === "protocol_unsupported") this.respond(id, NOT_IMPLEMENTED, malformed);
     else this.refuseStream(id, CODE.protocolError, malformed);
   }
 
-  #takeLane(): ServerLane | undefined {
+  #takeVconn(): ServerVirtualConnection | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
       if (idle.isReusable) return idle;
     }
-    const lane = new ServerLane(this, IGNORE);
-    if (!this.#events.onLane(lane)) return undefined;
-    this.#all.add(lane);
-    return lane;
+    const vconn = new ServerVirtualConnection(this, IGNORE);
+    if (!this.#events.onVirtualConnection(vconn)) return undefined;
+    this.#all.add(vconn);
+    return vconn;
   }
 
   /** A lane of the stream's own. */
-  protected adopt(id: number, lane: Lane): void {
-    this.#all.add(lane);
-    this.lanes.set(id, lane);
+  protected adopt(id: number, vconn: VirtualConnection): void {
+    this.#all.add(vconn);
+    this.vconns.set(id, vconn);
   }
 
   /** Without a body, and whatever the rest of the request is. */
-  protected answer(id: number, status: number, reason: Mistake): void {
+  protected respond(id: number, status: number, reason: StreamError): void {
     this.count(reason);
     const at = this.beginBlock(16);
     this.out.endBlock(id, writeStatus(this.out.bytes, at, status), true);
@@ -152,13 +152,13 @@ export class ServerConnection extends Http2Connection {
     if (!this.guard.allowsReset()) this.fail(CODE.enhanceYourCalm, "made_you_reset");
   }
 
-  override idleAgain(lane: Lane): void {
-    if (lane instanceof ServerLane && lane.isReusable) this.#idle.push(lane);
+  override onIdle(vconn: VirtualConnection): void {
+    if (vconn instanceof ServerVirtualConnection && vconn.isReusable) this.#idle.push(vconn);
   }
 
-  override left(lane: Lane): void {
-    this.#all.delete(lane);
-    const at = this.#idle.indexOf(lane as ServerLane);
+  override onVconnClosed(vconn: VirtualConnection): void {
+    this.#all.delete(vconn);
+    const at = this.#idle.indexOf(vconn as ServerVirtualConnection);
     if (at >= 0) this.#idle.splice(at, 1);
   }
 
@@ -185,7 +185,7 @@ export class ServerConnection extends Http2Connection {
   }
 
   /** The client is about to leave. What it asks all the same is answered. */
-  protected override goneAway(): void {
+  protected override onGoaway(): void {
     this.isRetiring = true;
     this.emptied();
   }
@@ -196,8 +196,8 @@ export class ServerConnection extends Http2Connection {
 
   protected override ended(reason: CloseReason): void {
     this.#idle.length = 0;
-    const lanes = [...this.#all].filter((lane) => lane.streamId === 0);
-    for (const lane of lanes) lane.died(reason);
+    const idle = [...this.#all].filter((vconn) => vconn.streamId === 0);
+    for (const vconn of idle) vconn.died(reason);
     this.#events.onOver(this.#left);
   }
 }

@@ -3,18 +3,18 @@ import type { StreamHandler } from "../../base/net/net.ts";
 import type { ResponseHead } from "../http1/head.ts";
 import { REFUSED_UPGRADE } from "../http1/parse-error.ts";
 import { readResponseHead } from "../http1/read-response.ts";
-import type { KnownHead } from "./decoded-head-cache.ts";
-import { type Mistake, readRequestFields } from "./frames/field-rules.ts";
+import type { DecodedHead } from "./decoded-head-cache.ts";
+import { readRequestFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import { blockBytesMax, writeResponseBlock, writeTunnelBlock } from "./from-http1.ts";
 import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import type { ServerConnection } from "./server-connection.ts";
 import { type Framing, framingOf, writeRequest } from "./to-http1.ts";
-import { Lane, UNTIL_ITS_END } from "./virtual-connection.ts";
+import { UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
-export class ServerLane extends Lane {
-  readonly speaks = "HTTP/2";
+export class ServerVirtualConnection extends VirtualConnection {
+  readonly wireProtocol = "HTTP/2";
   readonly #connection: ServerConnection;
   #isHead = false;
   /** The request was not heard to its end: its owner ends the lane. */
@@ -32,26 +32,26 @@ export class ServerLane extends Lane {
   }
 
   /** A request of the peer's; undefined: its head is shown. Otherwise it is malformed. */
-  open(id: number, fields: FieldList, isLast: boolean): Mistake | undefined {
+  open(id: number, fields: FieldList, isLast: boolean): StreamError | undefined {
     const { facts } = this.wire.deps;
     const malformed = readRequestFields(fields, facts);
     if (malformed !== undefined) return malformed;
     if (isLast && facts.contentLength > 0) return "content_length";
     this.begin(id);
     this.#isHead = facts.isHead;
-    const key = this.#askTunnel(facts.protocol >= 0);
+    const key = this.#requestTunnel(facts.protocol >= 0);
     const framing = key !== undefined ? "tunnel" : isLast ? "none" : framingOf(facts);
     this.beginContent(framing, facts.contentLength);
     if (isLast) this.receiving = "done";
-    const { bytes, start } = this.wire.roomFor(fields);
-    if (isLast && key !== undefined) this.shown.end();
+    const { bytes, start } = this.wire.bufferFor(fields);
+    if (isLast && key !== undefined) this.input.end();
     const end = writeRequest(fields, facts, framing, key, bytes, start);
-    if (key === undefined) this.#keepHead(bytes, start, end, framing, facts.contentLength, isLast);
-    this.shown.show(bytes, start, end, 0);
+    if (key === undefined) this.#cacheHead(bytes, start, end, framing, facts.contentLength, isLast);
+    this.input.deliver(bytes, start, end, 0);
     return undefined;
   }
 
-  #keepHead(
+  #cacheHead(
     bytes: Uint8Array,
     start: number,
     end: number,
@@ -59,7 +59,7 @@ export class ServerLane extends Lane {
     contentLength: number,
     isLast: boolean,
   ): void {
-    const known = this.#connection.placeForHead(bytes, start, end, isLast);
+    const known = this.#connection.cacheHead(bytes, start, end, isLast);
     if (known === undefined) return;
     known.framing = framing;
     known.contentLength = contentLength;
@@ -67,7 +67,7 @@ export class ServerLane extends Lane {
   }
 
   /** As open(), for a head that was opened so before. */
-  openKnown(id: number, known: KnownHead): undefined {
+  openCached(id: number, known: DecodedHead): undefined {
     this.begin(id);
     this.#isHead = known.isHead;
     this.tunnel = "none";
@@ -76,34 +76,34 @@ export class ServerLane extends Lane {
     if (known.isLast) this.receiving = "done";
     const { bytes, start } = this.wire.deps.stage;
     copy(known.text, 0, known.textLength, bytes, start);
-    this.shown.show(bytes, start, start + known.textLength, 0);
+    this.input.deliver(bytes, start, start + known.textLength, 0);
   }
 
   /** The key that is sent in its client's name. */
-  #askTunnel(isAsked: boolean): string | undefined {
-    this.tunnel = isAsked ? "asked" : "none";
+  #requestTunnel(isRequested: boolean): string | undefined {
+    this.tunnel = isRequested ? "asked" : "none";
     const keys = this.wire.deps.webSocketKeys;
-    const key = isAsked ? keys.make() : undefined;
+    const key = isRequested ? keys.make() : undefined;
     this.awaitsAccept = key === undefined ? undefined : keys.acceptOf(key);
     return key;
   }
 
-  override receiveFields(fields: FieldList, isLast: boolean): Mistake | undefined {
+  override receiveFields(fields: FieldList, isLast: boolean): StreamError | undefined {
     return this.receiveTrailers(fields, isLast);
   }
 
   protected override takeHead(bytes: Uint8Array, start: number, end: number): number {
-    const { saidHeads } = this.wire.deps;
-    const said =
-      this.tunnel === "none" ? saidHeads.find(bytes, start, end, this.#isHead) : undefined;
-    if (said === undefined) return this.#takeNew(bytes, start, end);
-    this.body.begin(said);
+    const { encodedHeads } = this.wire.deps;
+    const cached =
+      this.tunnel === "none" ? encodedHeads.find(bytes, start, end, this.#isHead) : undefined;
+    if (cached === undefined) return this.#takeNew(bytes, start, end);
+    this.body.begin(cached);
     this.sending = "body";
-    const at = this.wire.beginBlock(said.blockLength);
+    const at = this.wire.beginBlock(cached.blockLength);
     const { out } = this.wire;
-    copy(said.block, 0, said.blockLength, out.bytes, at);
-    this.#endHead(at + said.blockLength);
-    return start + said.textLength;
+    copy(cached.block, 0, cached.blockLength, out.bytes, at);
+    this.#endHead(at + cached.blockLength);
+    return start + cached.textLength;
   }
 
   #endHead(blockEnd: number): void {
@@ -138,7 +138,7 @@ export class ServerLane extends Lane {
       out.endBlock(this.streamId, blockEnd, false);
       return headEnd;
     }
-    this.wire.deps.saidHeads.keep(head, this.#isHead, out.bytes, at, blockEnd);
+    this.wire.deps.encodedHeads.insert(head, this.#isHead, out.bytes, at, blockEnd);
     this.body.begin(head);
     this.sending = "body";
     this.#endHead(blockEnd);
@@ -152,7 +152,7 @@ export class ServerLane extends Lane {
     const at = this.wire.beginBlock(blockBytesMax(head));
     const { out } = this.wire;
     out.endBlock(this.streamId, writeTunnelBlock(head, out.bytes, at), false);
-    this.shown.stands();
+    this.input.onTunnelOpen();
   }
 
   protected override settle(): void {

@@ -3,13 +3,13 @@
 // with linear probing. Half of the places are free, so that a search ends soon; a peer that leaves gaps in its numbers, so that they collide, makes
 // it as long as its streams are many, which is bounded where they begin.
 
-const PLACES_FIRST = 16;
+const INITIAL_BUCKETS = 16;
 
 export class StreamTable<T> {
   /** 0: free. */
-  #ids = new Int32Array(PLACES_FIRST);
-  #values: (T | undefined)[] = new Array(PLACES_FIRST);
-  #mask = PLACES_FIRST - 1;
+  #ids = new Int32Array(INITIAL_BUCKETS);
+  #values: (T | undefined)[] = new Array(INITIAL_BUCKETS);
+  #mask = INITIAL_BUCKETS - 1;
   #size = 0;
 
   get size(): number {
@@ -17,24 +17,24 @@ export class StreamTable<T> {
   }
 
   get(id: number): T | undefined {
-    return this.#values[this.#placeOf(id)];
+    return this.#values[this.#bucketOf(id)];
   }
 
   has(id: number): boolean {
-    return this.#ids[this.#placeOf(id)] === id;
+    return this.#ids[this.#bucketOf(id)] === id;
   }
 
   /** `id` is above 0. */
   set(id: number, value: T): void {
     if (2 * (this.#size + 1) > this.#ids.length) this.#grow();
-    const place = this.#placeOf(id);
-    if (this.#ids[place] === 0) this.#size++;
-    this.#ids[place] = id;
-    this.#values[place] = value;
+    const bucket = this.#bucketOf(id);
+    if (this.#ids[bucket] === 0) this.#size++;
+    this.#ids[bucket] = id;
+    this.#values[bucket] = value;
   }
 
   delete(id: number): void {
-    let free = this.#placeOf(id);
+    let free = this.#bucketOf(id);
     if (this.#ids[free] !== id) return;
     this.#size--;
     // What lies behind moves up, unless it would come before the place where its search begins.
@@ -70,29 +70,29 @@ export class StreamTable<T> {
     return id & this.#mask;
   }
 
-  #next(place: number): number {
-    return (place + 1) & this.#mask;
+  #next(bucket: number): number {
+    return (bucket + 1) & this.#mask;
   }
 
   /** Where it is, or would be. */
-  #placeOf(id: number): number {
+  #bucketOf(id: number): number {
     const ids = this.#ids;
-    let place = this.#firstOf(id);
-    while (ids[place] !== id && ids[place] !== 0) place = (place + 1) & this.#mask;
-    return place;
+    let bucket = this.#firstOf(id);
+    while (ids[bucket] !== id && ids[bucket] !== 0) bucket = (bucket + 1) & this.#mask;
+    return bucket;
   }
 
   #grow(): void {
     const [ids, values] = [this.#ids, this.#values];
-    const places = 2 * ids.length;
-    this.#ids = new Int32Array(places);
-    this.#values = new Array(places);
-    this.#mask = places - 1;
+    const buckets = 2 * ids.length;
+    this.#ids = new Int32Array(buckets);
+    this.#values = new Array(buckets);
+    this.#mask = buckets - 1;
     for (let i = 0; i < ids.length; i++) {
       if (ids[i] === 0) continue;
-      const place = this.#placeOf(ids[i] as number);
-      this.#ids[place] = ids[i] as number;
-      this.#values[place] = values[i];
+      const bucket = this.#bucketOf(ids[i] as number);
+      this.#ids[bucket] = ids[i] as number;
+      this.#values[bucket] = values[i];
     }
   }
 }

@@ -2,7 +2,7 @@
 import type { Timers } from "../../base/clock.ts";
 import type { Scratch } from "../../base/net/net.ts";
 import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
-import { SaidHeads } from "./encoded-head-cache.ts";
+import { EncodedHeadCache } from "./encoded-head-cache.ts";
 import { MessageFacts } from "./frames/field-rules.ts";
 import { WriteBuffers } from "./frames/write-buffers.ts";
 import { FieldList } from "./hpack/field-list.ts";
@@ -34,7 +34,7 @@ export interface Http2Deps {
   readonly headLimits: HeadLimits;
   readonly requestHead: RequestHead;
   readonly responseHead: ResponseHead;
-  readonly saidHeads: SaidHeads;
+  readonly encodedHeads: EncodedHeadCache;
   readonly webSocketKeys: WebSocketKeys;
   /** A bug of ours: its connection ends. */
   bug(error: unknown): void;
@@ -66,5 +66,5 @@ export const sharedByThread = (
   facts: new MessageFacts(),
   requestHead: new RequestHead(headersMax + FIELDS_ADDED_MAX),
   responseHead: new ResponseHead(headersMax + FIELDS_ADDED_MAX),
-  saidHeads: new SaidHeads(),
+  encodedHeads: new EncodedHeadCache(),
 });

@@ -16,11 +16,11 @@ import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { BodyReader } from "../http1/body.ts";
 import { NEED_MORE } from "../http1/parse-error.ts";
 import type { Http2Connection } from "./connection.ts";
-import { type Mistake, readTrailerFields } from "./frames/field-rules.ts";
+import { readTrailerFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { PartialHead } from "./partial-head.ts";
-import { ShownContent } from "./receive-buffer.ts";
+import { ReceiveBuffer } from "./receive-buffer.ts";
 import { type Framing, LAST_CHUNK, writeTrailers } from "./to-http1.ts";
 
 /** A head is whole, and what it may become the peer has not said yet: it is to be written again. */
@@ -31,7 +31,7 @@ const UNKNOWN = Number.POSITIVE_INFINITY;
 /** A direction of a tunnel. */
 export const UNTIL_ITS_END = { bodyKind: "until_close", contentLength: -1 } as const;
 
-export abstract class Lane implements Stream {
+export abstract class VirtualConnection implements Stream {
   handler: StreamHandler;
   readonly mesh: MeshPeer | undefined = undefined;
   /** The stream at hand; 0: none. */
@@ -43,7 +43,7 @@ export abstract class Lane implements Stream {
   protected receiving: "none" | "head" | "body" | "done" = "none";
   protected sending: "head" | "body" | "done" = "head";
   protected readonly body = new BodyReader(true);
-  protected readonly shown: ShownContent;
+  protected readonly input: ReceiveBuffer;
   #partial: PartialHead | undefined;
   protected framing: Framing = "none";
   protected isAlive: boolean;
@@ -56,7 +56,7 @@ export abstract class Lane implements Stream {
     this.wire = wire;
     this.handler = handler;
     this.isAlive = isOpen;
-    this.shown = new ShownContent(this, wire);
+    this.input = new ReceiveBuffer(this, wire);
   }
 
   get isOpen(): boolean {
@@ -79,7 +79,7 @@ export abstract class Lane implements Stream {
   }
   /** For the next stream. */
   get isReusable(): boolean {
-    return this.isAlive && !this.#hasEnded && this.shown.isEmpty;
+    return this.isAlive && !this.#hasEnded && this.input.isEmpty;
   }
   /** All that the peer says on the stream at hand. */
   get hasReceived(): boolean {
@@ -89,7 +89,7 @@ export abstract class Lane implements Stream {
   protected begin(id: number): void {
     this.streamId = id;
     this.#sendWindow = this.wire.peerWindow;
-    this.shown.begin();
+    this.input.begin();
     this.isWaiting = false;
     this.receiving = "head";
   }
@@ -126,7 +126,7 @@ export abstract class Lane implements Stream {
     if (partial === undefined) {
       const headEnd = this.takeHead(bytes, start, end);
       if (headEnd === NOT_YET) return start;
-      if (headEnd !== NEED_MORE) return headEnd < 0 ? this.#unsayable(end) : headEnd;
+      if (headEnd !== NEED_MORE) return headEnd < 0 ? this.#rejectMessage(end) : headEnd;
       this.#partial = new PartialHead();
       this.#partial.add(bytes, start, end, this.wire.deps.headLimits);
       return end;
@@ -140,13 +140,13 @@ export abstract class Lane implements Stream {
       return start;
     }
     this.#partial = undefined;
-    return headEnd < 0 ? this.#unsayable(end) : start + headEnd - before;
+    return headEnd < 0 ? this.#rejectMessage(end) : start + headEnd - before;
   }
 
   /** Says the head that begins at `start` in frames. Returns where it ended, NEED_MORE, NOT_YET, or a refusal's code. */
   protected abstract takeHead(bytes: Uint8Array, start: number, end: number): number;
 
-  #unsayable(end: number): number {
+  #rejectMessage(end: number): number {
     this.cut(CODE.internalError, "http1_invalid");
     return end;
   }
@@ -155,7 +155,7 @@ export abstract class Lane implements Stream {
     const { body, wire } = this;
     const most = Math.max(0, Math.min(this.#sendWindow, wire.sendWindow, wire.out.room));
     const next = body.nextContent(bytes, start, end, most);
-    if (next < 0) return this.#unsayable(end);
+    if (next < 0) return this.#rejectMessage(end);
     const count = body.contentEnd - body.contentStart;
     const isWhole = body.isDone && body.trailerBytes === 0;
     if (count > 0) {
@@ -193,16 +193,16 @@ export abstract class Lane implements Stream {
   }
 
   #forgetTunnel(): void {
-    if (this.tunnel === "asked") this.shown.forget(); // what was said in it
+    if (this.tunnel === "asked") this.input.forget(); // what was said in it
     this.tunnel = "none";
   }
 
   pause(): void {
-    this.shown.pause();
+    this.input.pause();
   }
 
   resume(): void {
-    this.shown.resume();
+    this.input.resume();
   }
 
   endWrite(): void {
@@ -214,24 +214,24 @@ export abstract class Lane implements Stream {
     }
     if (this.tunnel === "open") return;
     if (this.streamId !== 0) this.cut(CODE.internalError, undefined);
-    else this.wire.soon(() => this.#tellEnd());
+    else this.wire.soon(() => this.#reportEnd());
   }
 
-  #tellEnd(): void {
+  #reportEnd(): void {
     if (this.isAlive) this.handler.onEnd(this);
   }
 
   close(): void {
     if (this.streamId !== 0) this.#abandonStream(CODE.cancel);
     this.isAlive = false;
-    this.shown.forget();
-    this.wire.left(this);
+    this.input.forget();
+    this.wire.onVconnClosed(this);
   }
 
   /** Of a tunnel as RFC 8441 5 has it. */
   reset(): void {
-    const isAnswer = this.wire.isServer && this.tunnel !== "open";
-    if (this.streamId !== 0) this.#abandonStream(isAnswer ? CODE.internalError : CODE.cancel);
+    const isResponse = this.wire.isServer && this.tunnel !== "open";
+    if (this.streamId !== 0) this.#abandonStream(isResponse ? CODE.internalError : CODE.cancel);
     this.close();
   }
 
@@ -246,10 +246,10 @@ export abstract class Lane implements Stream {
   }
 
   /** Ends it with its stream, for something that cannot be said; `reason` is counted, `word` is what its owner is told. */
-  protected cut(code: number, reason: string | undefined, word = "EPROTO"): void {
+  protected cut(code: number, reason: string | undefined, closeCode = "EPROTO"): void {
     if (reason !== undefined) this.wire.count(reason);
     if (this.streamId !== 0) this.#abandonStream(code);
-    this.wire.soon(() => this.died({ is: "failed", code: word }));
+    this.wire.soon(() => this.died({ is: "failed", code: closeCode }));
   }
 
   // ---- what the connection tells
@@ -276,7 +276,7 @@ export abstract class Lane implements Stream {
   }
 
   /** A header block of the stream at hand was decoded. Undefined: well; otherwise what is wrong with it. */
-  abstract receiveFields(fields: FieldList, isLast: boolean): Mistake | undefined;
+  abstract receiveFields(fields: FieldList, isLast: boolean): StreamError | undefined;
 
   /** `length` -1: not known. */
   protected beginContent(framing: Framing, length: number): void {
@@ -294,26 +294,26 @@ export abstract class Lane implements Stream {
     length: number,
     isEnd: boolean,
     isEditable: boolean,
-  ): Mistake | undefined {
+  ): StreamError | undefined {
     const wrong = this.#countContent(end - start, length, isEnd);
     if (wrong !== undefined) return wrong;
-    this.shown.consumed(length - (end - start)); // padding is nobody's
+    this.input.consumed(length - (end - start)); // padding is nobody's
     const isChunked = this.framing === "chunked";
     // Before anything is shown: who sees the end of a response may ask again at once, on this lane.
     if (isEnd) this.#received();
     if (isChunked) {
-      this.shown.showChunks(bytes, start, end);
-      if (isEnd) this.shown.showCopy(LAST_CHUNK, 0, LAST_CHUNK.length, 0);
-    } else if (isEditable && start < end) this.shown.show(bytes, start, end, end - start);
-    else this.shown.showCopy(bytes, start, end, end - start);
-    if (isEnd && this.framing === "tunnel") this.shown.end();
+      this.input.deliverChunked(bytes, start, end);
+      if (isEnd) this.input.deliverCopy(LAST_CHUNK, 0, LAST_CHUNK.length, 0);
+    } else if (isEditable && start < end) this.input.deliver(bytes, start, end, end - start);
+    else this.input.deliverCopy(bytes, start, end, end - start);
+    if (isEnd && this.framing === "tunnel") this.input.end();
     return undefined;
   }
 
-  #countContent(content: number, length: number, isEnd: boolean): Mistake | undefined {
+  #countContent(content: number, length: number, isEnd: boolean): StreamError | undefined {
     if (this.receiving === "head") return "data_before_head";
     if (this.receiving !== "body") return "stream_closed";
-    if (!this.shown.takeWindow(length)) return "flow_control";
+    if (!this.input.takeWindow(length)) return "flow_control";
     this.#contentLeft -= content;
     return this.#contentLeft < 0 || (isEnd && this.#isShort) ? "content_length" : undefined;
   }
@@ -327,7 +327,7 @@ export abstract class Lane implements Stream {
     this.settle();
   }
 
-  protected receiveTrailers(fields: FieldList, isLast: boolean): Mistake | undefined {
+  protected receiveTrailers(fields: FieldList, isLast: boolean): StreamError | undefined {
     if (this.receiving !== "body") return "stream_closed";
     if (this.framing === "tunnel") return "fields_in_tunnel"; // RFC 9113 8.5
     const { facts } = this.wire.deps;
@@ -336,8 +336,8 @@ export abstract class Lane implements Stream {
     if (this.#isShort) return "content_length";
     this.#received();
     if (this.framing !== "chunked") return undefined; // see framingOf()
-    const { bytes, start } = this.wire.roomFor(fields);
-    this.shown.show(bytes, start, writeTrailers(fields, facts, bytes, start), 0);
+    const { bytes, start } = this.wire.bufferFor(fields);
+    this.input.deliver(bytes, start, writeTrailers(fields, facts, bytes, start), 0);
     return undefined;
   }
 
@@ -361,15 +361,15 @@ export abstract class Lane implements Stream {
     this.sending = "done";
     // What is said in a tunnel and not shown dies with it, as behind a TCP reset.
     const isReset = isTunnel && !isOver;
-    if (!this.isAlive || isReset || !this.shown.diesLater(how)) this.die(how);
+    if (!this.isAlive || isReset || !this.input.deferClose(how)) this.die(how);
   }
 
   die(reason: CloseReason): void {
     const wasOpening = this.isOpening;
     if (!this.isAlive && !wasOpening) return;
     this.isAlive = false;
-    this.shown.forget();
-    this.wire.left(this);
+    this.input.forget();
+    this.wire.onVconnClosed(this);
     const code = "code" in reason ? reason.code : "ECONNRESET";
     const failed: CloseReason = { is: wasOpening ? "connect_failed" : "failed", code };
     this.handler.onClose(this, this.tunnel === "open" ? reason : failed);

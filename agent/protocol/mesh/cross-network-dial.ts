@@ -2,7 +2,7 @@
 import type { Timer, Timers } from "../../base/clock.ts";
 import type {
   CloseReason,
-  FarHost,
+  CrossNetworkHost,
   GatewayAddress,
   MeshTarget,
   Stream,
@@ -12,20 +12,20 @@ import type {
 /** A handshake with the host behind a gateway takes three round trips; after this, or half of its callers' patience, the next gateway is asked as well. */
 export const SLOW_MS = 1_000;
 
-export interface FarAttempts {
+export interface CrossNetworkDeps {
   readonly timers: Timers;
   dialBy(target: MeshTarget, gateway: GatewayAddress, handler: StreamHandler): Stream;
-  noteGateway(gateway: GatewayAddress, isThere: boolean): void;
-  noteHost(far: FarHost, isThere: boolean): void;
+  noteGateway(gateway: GatewayAddress, isReachable: boolean): void;
+  noteHost(remote: CrossNetworkHost, isReachable: boolean): void;
 }
 
-export class FarDial implements Stream {
+export class CrossNetworkDial implements Stream {
   handler: StreamHandler;
   readonly isOpen = false;
   readonly mesh: undefined;
   readonly peerAddress: string;
   readonly peerPort: number;
-  readonly #attempts: FarAttempts;
+  readonly #attempts: CrossNetworkDeps;
   readonly #target: MeshTarget;
   readonly #left: GatewayAddress[];
   /** Under way. */
@@ -33,11 +33,11 @@ export class FarDial implements Stream {
   #slow: Timer | undefined;
   #isSlow = false;
   /** Some gateway got no answer of the host. */
-  #isUnheard = false;
-  #isOver = false;
+  #isHostSilent = false;
+  #isDone = false;
 
   constructor(
-    attempts: FarAttempts,
+    attempts: CrossNetworkDeps,
     target: MeshTarget,
     gateways: readonly GatewayAddress[],
     handler: StreamHandler,
@@ -63,7 +63,7 @@ export class FarDial implements Stream {
     });
     this.#dialled.set(gateway, stream);
     this.#slow?.cancel();
-    const patienceMs = this.#target.far?.connectTimeoutMs ?? SLOW_MS;
+    const patienceMs = this.#target.crossNetwork?.connectTimeoutMs ?? SLOW_MS;
     this.#slow = this.#attempts.timers.after(Math.min(SLOW_MS, patienceMs / 2), () => {
       this.#isSlow = true;
       this.#next();
@@ -71,7 +71,7 @@ export class FarDial implements Stream {
   }
 
   #opened(gateway: GatewayAddress, stream: Stream): void {
-    if (this.#isOver) {
+    if (this.#isDone) {
       stream.reset();
       return;
     }
@@ -86,29 +86,30 @@ export class FarDial implements Stream {
   }
 
   #failed(gateway: GatewayAddress, reason: CloseReason): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#dialled.delete(gateway);
     const code = "code" in reason ? reason.code : "ECONNRESET";
     // A gateway that cannot reach the host resets what it had accepted. A certificate that is not the host's may be another program's, which has the
     // gateway's port.
     if (code !== "ECONNRESET") this.#attempts.noteGateway(gateway, false);
-    this.#isUnheard ||= /^E[A-Z]+$/.test(code);
+    this.#isHostSilent ||= /^E[A-Z]+$/.test(code);
     if (this.#left.length > 0) {
       this.#next();
       return;
     }
     if (this.#dialled.size > 0) return;
     this.#giveUp();
-    this.#note(!this.#isUnheard);
+    this.#note(!this.#isHostSilent);
     this.handler.onClose(this, { is: "connect_failed", code });
   }
 
-  #note(isThere: boolean): void {
-    if (this.#target.far !== undefined) this.#attempts.noteHost(this.#target.far, isThere);
+  #note(isReachable: boolean): void {
+    if (this.#target.crossNetwork !== undefined)
+      this.#attempts.noteHost(this.#target.crossNetwork, isReachable);
   }
 
   #giveUp(): void {
-    this.#isOver = true;
+    this.#isDone = true;
     this.#slow?.cancel();
     for (const stream of this.#dialled.values()) stream.reset();
     this.#dialled.clear();
@@ -119,7 +120,7 @@ export class FarDial implements Stream {
   }
   /** Its caller waits no longer. */
   reset(): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#giveUp();
     if (this.#isSlow) this.#note(false);
   }

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { DialTarget, MeshTarget, Stream, StreamHandler } from "../../base/net/net.ts";
 import { SLOW_MS } from "./cross-network-dial.ts";
-import { AWAY_MS, FarDials } from "./cross-network-dialer.ts";
+import { CrossNetworkDialer, UNAVAILABLE_MS } from "./cross-network-dialer.ts";
 
 const GATEWAYS = [
   { address: "203.0.113.1", port: 15_443 },
@@ -12,7 +12,7 @@ const [ONE, TWO] = ["203.0.113.1", "203.0.113.2"] as const;
 const TARGET: MeshTarget = {
   ...{ is: "mesh", address: "10.2.0.5", port: 15_008, as: "spiffe://mesh/a" },
   ...{ serverName: "80.web.app.default.b.ironmesh", alpn: "x", peers: ["spiffe://mesh/b"] },
-  far: { host: "b", gateways: GATEWAYS, connectTimeoutMs: 10_000 },
+  crossNetwork: { host: "b", gateways: GATEWAYS, connectTimeoutMs: 10_000 },
 };
 
 /** A network whose dials end as the test says. */
@@ -20,7 +20,7 @@ function world() {
   const clock = new VirtualClock();
   const dials: { to: string; target: DialTarget; isReset: boolean; handler: StreamHandler }[] = [];
   const lost: string[] = [];
-  const far = new FarDials({
+  const dialer = new CrossNetworkDialer({
     network: {
       scratch: { bytes: new Uint8Array(), start: 0, end: 0 },
       dial(target, handler) {
@@ -33,10 +33,11 @@ function world() {
     timers: clock,
     onLost: (host) => lost.push(host),
   });
-  const told: string[] = [];
+  const events: string[] = [];
   const handler = {
-    onOpen: (stream: Stream) => told.push(`open ${stream.peerAddress}`),
-    onClose: (_: Stream, reason: object) => told.push(`closed ${Object.values(reason).join(" ")}`),
+    onOpen: (stream: Stream) => events.push(`open ${stream.peerAddress}`),
+    onClose: (_: Stream, reason: object) =>
+      events.push(`closed ${Object.values(reason).join(" ")}`),
     onData() {},
     onWritable() {},
     onEnd() {},
@@ -47,8 +48,8 @@ function world() {
     return dial;
   };
   return {
-    ...{ clock, dials, lost, told, last },
-    dial: (target: DialTarget = TARGET) => far.dial(target, handler),
+    ...{ clock, dials, lost, events, last },
+    dial: (target: DialTarget = TARGET) => dialer.dial(target, handler),
     open(dial = last()): void {
       const stream = { peerAddress: dial.to, reset: () => (dial.isReset = true), handler };
       dial.handler.onOpen(stream as unknown as Stream);
@@ -60,54 +61,54 @@ function world() {
 }
 
 test("a host of another network is dialled at a gateway, and never at its own address", () => {
-  const { dial, dials, open, told } = world();
+  const { dial, dials, open, events } = world();
   dial();
   expect(dials[0]?.target).toEqual({ ...TARGET, ...GATEWAYS[1] });
   open();
-  expect(told).toEqual([`open ${TWO}`]);
+  expect(events).toEqual([`open ${TWO}`]);
   dial({ is: "plain", address: "10.0.0.1", port: 80 });
   expect(dials[1]?.to).toBe("10.0.0.1");
 });
 
 test("gateways take turns; one that refuses is passed over for a while", () => {
-  const { clock, dial, dials, fail, open, told } = world();
+  const { clock, dial, dials, fail, open, events } = world();
   dial();
   open();
   dial();
   expect(dials.map(({ to }) => to)).toEqual([TWO, ONE]);
   fail("ECONNREFUSED");
   open();
-  expect(told).toEqual([`open ${TWO}`, `open ${TWO}`]);
+  expect(events).toEqual([`open ${TWO}`, `open ${TWO}`]);
   const next = (): string | undefined => {
     dial();
     open();
     return dials.at(-1)?.to;
   };
   expect([next(), next()]).toEqual([TWO, TWO]);
-  clock.pass(AWAY_MS);
+  clock.pass(UNAVAILABLE_MS);
   expect([next(), next()].sort()).toEqual([ONE, TWO]);
 });
 
 test("a silent gateway is overtaken by the next, and what it answers later is dropped", () => {
-  const { clock, dial, dials, lost, open, told } = world();
+  const { clock, dial, dials, lost, open, events } = world();
   dial();
   clock.pass(SLOW_MS);
   expect(dials.map(({ to }) => to)).toEqual([TWO, ONE]);
   open(dials[1]);
-  expect([told, dials[0]?.isReset]).toEqual([[`open ${ONE}`], true]);
+  expect([events, dials[0]?.isReset]).toEqual([[`open ${ONE}`], true]);
   open(dials[0]);
-  expect([told.length, lost]).toEqual([1, []]);
+  expect([events.length, lost]).toEqual([1, []]);
 });
 
 test("a host that no gateway gets through to is lost at the second time, and not when it answers", () => {
-  const { dial, fail, lost, told } = world();
+  const { dial, fail, lost, events } = world();
   const failAll = (): void => {
     dial();
     fail("ECONNRESET");
     fail("ECONNRESET");
   };
   failAll();
-  expect([told, lost]).toEqual([["closed connect_failed ECONNRESET"], []]);
+  expect([events, lost]).toEqual([["closed connect_failed ECONNRESET"], []]);
   failAll();
   expect(lost).toEqual(["b"]);
   // Its certificate is another's, whichever gateway leads to it.
@@ -116,22 +117,22 @@ test("a host that no gateway gets through to is lost at the second time, and not
     fail("wrong_identity");
     fail("wrong_identity");
   }
-  expect([told.at(-1), lost]).toEqual(["closed connect_failed wrong_identity", ["b"]]);
+  expect([events.at(-1), lost]).toEqual(["closed connect_failed wrong_identity", ["b"]]);
 });
 
 test("where another program answers at a gateway's port, the next gateway is taken, and that one passed over for a while", () => {
-  const { dial, dials, fail, lost, open, told } = world();
+  const { dial, dials, fail, lost, open, events } = world();
   dial();
   fail("untrusted_issuer");
   open();
   dial();
   open();
-  expect(told).toEqual([`open ${ONE}`, `open ${ONE}`]);
+  expect(events).toEqual([`open ${ONE}`, `open ${ONE}`]);
   expect([dials.length, lost]).toEqual([3, []]);
 });
 
 test("a dial that its caller gives up tells nothing of a host, unless it was slow", () => {
-  const { clock, dial, dials, lost, told } = world();
+  const { clock, dial, dials, lost, events } = world();
   dial().reset();
   dial().reset();
   expect([dials.every(({ isReset }) => isReset), lost]).toEqual([true, []]);
@@ -140,13 +141,16 @@ test("a dial that its caller gives up tells nothing of a host, unless it was slo
     clock.pass(2 * SLOW_MS);
     slow.reset();
   }
-  expect([lost, told]).toEqual([["b"], []]);
+  expect([lost, events]).toEqual([["b"], []]);
 });
 
 test("a lost host is found out though its callers wait for less than gateways take to say so", () => {
   const { clock, dial, dials, lost } = world();
   const connectTimeoutMs = 500;
-  const impatient = { ...TARGET, far: { host: "b", gateways: GATEWAYS, connectTimeoutMs } };
+  const impatient = {
+    ...TARGET,
+    crossNetwork: { host: "b", gateways: GATEWAYS, connectTimeoutMs },
+  };
   for (const _ of [1, 2]) {
     const stream = dial(impatient);
     clock.pass(connectTimeoutMs - 1);

@@ -6,8 +6,8 @@
 //              --all failed--> the host counts as lost, when it happens twice in a row
 import type { Clock, Timers } from "../../base/clock.ts";
 import type {
+  CrossNetworkHost,
   DialTarget,
-  FarHost,
   GatewayAddress,
   MeshTarget,
   Network,
@@ -15,13 +15,13 @@ import type {
   Stream,
   StreamHandler,
 } from "../../base/net/net.ts";
-import { type FarAttempts, FarDial } from "./cross-network-dial.ts";
+import { type CrossNetworkDeps, CrossNetworkDial } from "./cross-network-dial.ts";
 
 /** A gateway that did not answer comes last for so long. */
-export const AWAY_MS = 10_000;
+export const UNAVAILABLE_MS = 10_000;
 const LOST_AFTER = 2;
 
-export interface FarDialsDeps {
+export interface CrossNetworkDialerDeps {
   readonly network: Network;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
@@ -29,26 +29,26 @@ export interface FarDialsDeps {
   onLost(host: string): void;
 }
 
-export class FarDials implements Network, FarAttempts {
+export class CrossNetworkDialer implements Network, CrossNetworkDeps {
   readonly scratch: Scratch;
   readonly timers: Timers;
-  readonly #deps: FarDialsDeps;
+  readonly #deps: CrossNetworkDialerDeps;
   /** By gateway, until when. */
-  readonly #awayMs = new Map<string, number>();
+  readonly #unavailableUntilMs = new Map<string, number>();
   /** By host, dials in a row that came to nothing. */
   readonly #failures = new Map<string, number>();
-  #turn = 0;
+  #rotation = 0;
 
-  constructor(deps: FarDialsDeps) {
+  constructor(deps: CrossNetworkDialerDeps) {
     this.#deps = deps;
     this.scratch = deps.network.scratch;
     this.timers = deps.timers;
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
-    if (target.is !== "mesh" || target.far === undefined)
+    if (target.is !== "mesh" || target.crossNetwork === undefined)
       return this.#deps.network.dial(target, handler);
-    return new FarDial(this, target, this.#inOrder(target.far), handler);
+    return new CrossNetworkDial(this, target, this.#inOrder(target.crossNetwork), handler);
   }
 
   dialBy(target: MeshTarget, { address, port }: GatewayAddress, handler: StreamHandler): Stream {
@@ -56,24 +56,25 @@ export class FarDials implements Network, FarAttempts {
   }
 
   /** Each thread begins with another gateway each time; those that are away come last. */
-  #inOrder({ gateways }: FarHost): readonly GatewayAddress[] {
-    this.#turn++;
-    const first = this.#turn % Math.max(1, gateways.length);
-    const turned = [...gateways.slice(first), ...gateways.slice(0, first)];
-    if (this.#awayMs.size === 0) return turned;
+  #inOrder({ gateways }: CrossNetworkHost): readonly GatewayAddress[] {
+    this.#rotation++;
+    const first = this.#rotation % Math.max(1, gateways.length);
+    const rotated = [...gateways.slice(first), ...gateways.slice(0, first)];
+    if (this.#unavailableUntilMs.size === 0) return rotated;
     const nowMs = this.#deps.clock.nowMs();
-    const isAway = (one: GatewayAddress): boolean => (this.#awayMs.get(keyOf(one)) ?? 0) > nowMs;
-    return [...turned.filter((one) => !isAway(one)), ...turned.filter(isAway)];
+    const isUnavailable = (one: GatewayAddress): boolean =>
+      (this.#unavailableUntilMs.get(keyOf(one)) ?? 0) > nowMs;
+    return [...rotated.filter((one) => !isUnavailable(one)), ...rotated.filter(isUnavailable)];
   }
 
-  noteGateway(gateway: GatewayAddress, isThere: boolean): void {
+  noteGateway(gateway: GatewayAddress, isReachable: boolean): void {
     const key = keyOf(gateway);
-    if (isThere) this.#awayMs.delete(key);
-    else this.#awayMs.set(key, this.#deps.clock.nowMs() + AWAY_MS);
+    if (isReachable) this.#unavailableUntilMs.delete(key);
+    else this.#unavailableUntilMs.set(key, this.#deps.clock.nowMs() + UNAVAILABLE_MS);
   }
 
-  noteHost({ host }: FarHost, isThere: boolean): void {
-    if (isThere) {
+  noteHost({ host }: CrossNetworkHost, isReachable: boolean): void {
+    if (isReachable) {
       this.#failures.delete(host);
       return;
     }

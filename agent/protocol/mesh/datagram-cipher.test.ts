@@ -147,13 +147,10 @@ describe("the replay window", () => {
 
   test("knows the highest counters too", () => {
     const window = new ReplayWindow();
-    const far = 2 ** 52;
-    window.note(far);
-    expect([far, far - 1, far - REPLAY_WINDOW, far + 1].map((c) => window.isNew(c))).toEqual([
-      false,
-      true,
-      false,
-      true,
-    ]);
+    const large = 2 ** 52;
+    window.note(large);
+    expect(
+      [large, large - 1, large - REPLAY_WINDOW, large + 1].map((c) => window.isNew(c)),
+    ).toEqual([false, true, false, true]);
   });
 });

@@ -1,7 +1,7 @@
 // One export call of OTLP, written as HTTP/1.1, and the meaning of its response. The data path turns it into HTTP/2 where the port says so.
 // https://opentelemetry.io/docs/specs/otlp/
 import { bytesOf, concat } from "../../base/bytes.ts";
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import { type Reply, readReply } from "../ext-authz/reply.ts";
 import { grpcStatusOfHttp } from "../grpc.ts";
 import type { ResponseHead } from "../http1/head.ts";
@@ -69,7 +69,7 @@ export function writeExportCall(
     bytesOf(`${lines.join("\r\n")}\r\n\r\n`),
     prefix,
     ...body,
-    new Uint8Array(EDIT_ROOM),
+    new Uint8Array(EDIT_HEADROOM),
   ]);
 }
 
@@ -89,8 +89,10 @@ export function readExportOutcome(
     return { is: "accepted", rejected: (form === "json" ? rejectedInJson : rejectedIn)(content) };
   const reason = `HTTP status ${status}`;
   if (!RETRIED_STATUSES.includes(status)) return { is: "refused", reason };
-  const asked = head.joined("retry-after") ?? "";
-  const afterMs = /^\d+$/.test(asked) ? 1000 * Number(asked) : Date.parse(asked) - wallMs;
+  const retryAfter = head.joined("retry-after") ?? "";
+  const afterMs = /^\d+$/.test(retryAfter)
+    ? 1000 * Number(retryAfter)
+    : Date.parse(retryAfter) - wallMs;
   return { is: "retry", reason, afterMs: afterMs > 0 ? afterMs : 0 };
 }
 

@@ -1,10 +1,10 @@
 // Bytes that were received and cannot be used yet: an unfinished head, or requests that wait for their turn. Events show bytes only
 // while they run, so these are copies of our own, with the room behind them that editing in place needs.
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
 import { isWorthReading } from "../../protocol/http1/read-request.ts";
 
-export class HeldBytes {
+export class ByteBuffer {
   #bytes: Uint8Array | undefined;
   #end = 0;
 
@@ -13,8 +13,8 @@ export class HeldBytes {
   }
 
   add(bytes: Uint8Array, start: number, end: number): void {
-    const held = this.#withRoomFor(end - start);
-    held.set(bytes.subarray(start, end), this.#end);
+    const buffer = this.#ensureCapacity(end - start);
+    buffer.set(bytes.subarray(start, end), this.#end);
     this.#end += end - start;
   }
 
@@ -27,8 +27,8 @@ export class HeldBytes {
   }
 
   /** Calls `look` with all held bytes, which stay held. */
-  shownTo<T>(look: (bytes: Uint8Array, start: number, end: number) => T): T {
-    return look(this.#bytes ?? NOTHING, 0, this.#end);
+  peek<T>(read: (bytes: Uint8Array, start: number, end: number) => T): T {
+    return read(this.#bytes ?? NOTHING, 0, this.#end);
   }
 
   get length(): number {
@@ -37,7 +37,7 @@ export class HeldBytes {
 
   /** Everything held, and EDIT_ROOM bytes beyond it; nothing is held any more. */
   take(): Uint8Array {
-    const taken = this.#withRoomFor(0).subarray(0, this.#end + EDIT_ROOM);
+    const taken = this.#ensureCapacity(0).subarray(0, this.#end + EDIT_HEADROOM);
     this.clear();
     return taken;
   }
@@ -48,12 +48,14 @@ export class HeldBytes {
   }
 
   /** Exactly as long as needed at first, since most heads come in two pieces at most; then doubled. */
-  #withRoomFor(length: number): Uint8Array {
-    const held = this.#bytes;
-    const needed = this.#end + length + EDIT_ROOM;
-    if (held !== undefined && held.length >= needed) return held;
-    const grown = new Uint8Array(held === undefined ? needed : Math.max(needed, 2 * held.length));
-    if (held !== undefined) grown.set(held.subarray(0, this.#end));
+  #ensureCapacity(length: number): Uint8Array {
+    const buffer = this.#bytes;
+    const needed = this.#end + length + EDIT_HEADROOM;
+    if (buffer !== undefined && buffer.length >= needed) return buffer;
+    const grown = new Uint8Array(
+      buffer === undefined ? needed : Math.max(needed, 2 * buffer.length),
+    );
+    if (buffer !== undefined) grown.set(buffer.subarray(0, this.#end));
     this.#bytes = grown;
     return grown;
   }

@@ -3,24 +3,24 @@ import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { BufferPool } from "./buffer-pool.ts";
 
-export class Outbox {
+export class SendBuffer {
   readonly #pool: BufferPool;
   #buffer: Uint8Array | undefined;
   /** [0, sent) went out and is kept; [sent, end) waits. */
   #sent = 0;
   #end = 0;
-  #keepsMax = 0;
+  #retainMax = 0;
   /** A stream took some of it. */
-  #hasLeft = false;
+  #hasSent = false;
 
   constructor(pool: BufferPool) {
     this.#pool = pool;
   }
 
   /** Begins to keep what is sent, up to so many bytes; past that nothing is kept any more. */
-  keep(bytesMax: number): void {
-    this.#keepsMax = bytesMax;
-    this.#hasLeft = false;
+  retain(bytesMax: number): void {
+    this.#retainMax = bytesMax;
+    this.#hasSent = false;
   }
 
   get unsentBytes(): number {
@@ -34,7 +34,7 @@ export class Outbox {
 
   /** Everything since keep() is still here. */
   get isReplayable(): boolean {
-    return this.#keepsMax > 0 || !this.#hasLeft;
+    return this.#retainMax > 0 || !this.#hasSent;
   }
 
   /** Reads all bytes since keep(). Undefined: some of them are gone. */
@@ -44,15 +44,15 @@ export class Outbox {
 
   /** Sends at once what the stream takes, and holds the rest. Without a stream holds all. True: nothing is left unsent. */
   send(stream: Stream | undefined, bytes: Uint8Array, start: number, end: number): boolean {
-    let taken = 0;
-    if (stream !== undefined && this.#end === this.#sent) taken = stream.write(bytes, start, end);
-    if (taken > 0) this.#hasLeft = true;
-    if (this.#keepsMax > 0 && this.#end + end - start > this.#keepsMax) this.#stopKeeping();
-    if (this.#keepsMax > 0) {
+    let written = 0;
+    if (stream !== undefined && this.#end === this.#sent) written = stream.write(bytes, start, end);
+    if (written > 0) this.#hasSent = true;
+    if (this.#retainMax > 0 && this.#end + end - start > this.#retainMax) this.#stopRetaining();
+    if (this.#retainMax > 0) {
       this.#append(bytes, start, end);
-      this.#sent += taken;
-    } else if (start + taken < end) {
-      this.#append(bytes, start + taken, end);
+      this.#sent += written;
+    } else if (start + written < end) {
+      this.#append(bytes, start + written, end);
     }
     return this.#end === this.#sent;
   }
@@ -61,11 +61,11 @@ export class Outbox {
   flush(stream: Stream): boolean {
     const buffer = this.#buffer;
     if (buffer === undefined || this.#end === this.#sent) return true;
-    const taken = stream.write(buffer, this.#sent, this.#end);
-    this.#sent += taken;
-    if (taken > 0) this.#hasLeft = true;
+    const written = stream.write(buffer, this.#sent, this.#end);
+    this.#sent += written;
+    if (written > 0) this.#hasSent = true;
     if (this.#sent < this.#end) return false;
-    if (this.#keepsMax === 0) this.clear();
+    if (this.#retainMax === 0) this.clear();
     return true;
   }
 
@@ -79,11 +79,11 @@ export class Outbox {
     this.#buffer = undefined;
     this.#sent = 0;
     this.#end = 0;
-    this.#keepsMax = 0;
+    this.#retainMax = 0;
   }
 
-  #stopKeeping(): void {
-    this.#keepsMax = 0;
+  #stopRetaining(): void {
+    this.#retainMax = 0;
     const buffer = this.#buffer;
     if (this.#end === this.#sent) this.clear();
     else if (buffer !== undefined) {
@@ -94,16 +94,16 @@ export class Outbox {
   }
 
   #append(bytes: Uint8Array, start: number, end: number): void {
-    const room = this.#roomFor(end - start);
-    copyBytes(bytes, start, end, room, this.#end);
+    const buffer = this.#ensureCapacity(end - start);
+    copyBytes(bytes, start, end, buffer, this.#end);
     this.#end += end - start;
   }
 
-  #roomFor(bytes: number): Uint8Array {
+  #ensureCapacity(bytes: number): Uint8Array {
     const old = this.#buffer;
     if (old !== undefined && this.#end + bytes <= old.length) return old;
     // Sent bytes that nobody keeps make room first.
-    if (old !== undefined && this.#keepsMax === 0 && this.#sent > 0) {
+    if (old !== undefined && this.#retainMax === 0 && this.#sent > 0) {
       old.copyWithin(0, this.#sent, this.#end);
       this.#end -= this.#sent;
       this.#sent = 0;

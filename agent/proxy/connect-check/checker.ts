@@ -1,7 +1,11 @@
 // Finds out whether a program listens at a destination: the result that connect() would have without a mesh.
 
 import type { DialTarget } from "../../base/net/net.ts";
-import type { HeldCall, Standing, TellStanding } from "../../base/net/pending-connect.ts";
+import type {
+  ConnectResult,
+  OnConnectResult,
+  PendingConnect,
+} from "../../base/net/pending-connect.ts";
 import type { InboundAt } from "../../policy/lookup/tables.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import type { Destination } from "../../policy/routing.ts";
@@ -10,84 +14,88 @@ import { isDown } from "../../resilience/host-health.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import { appTarget, inboundFor } from "../context/arrival.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
-import { destinedFor, endpointPlan } from "../context/destination.ts";
+import { endpointPlan, resolveDestination } from "../context/destination.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
-import { ALPN_HBONE, ALPN_STANDING } from "../upstream/mesh-alpn.ts";
-import { PeerQuestions } from "./client.ts";
-import { ANSWER_MS, probe, ROUND_MS } from "./probe.ts";
+import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "../upstream/mesh-alpn.ts";
+import { ConnectCheckClient } from "./client.ts";
+import { PROBE_TIMEOUT_MS, probe, ROUND_MS } from "./probe.ts";
 
 /** Endpoints that are asked at a time. */
-const ASKED_AT_ONCE = 3;
+const CONCURRENT_PROBES = 3;
 
 /** One look at a server, and the calls that arrived since it began. */
 interface Round {
   readonly startMs: number;
-  readonly later: TellStanding[];
+  readonly later: OnConnectResult[];
 }
 
-export class Standings {
-  readonly #plane: Plane;
-  readonly #peers: PeerQuestions;
+export class ConnectChecker {
+  readonly #proxy: ProxyContext;
+  readonly #peers: ConnectCheckClient;
   readonly #rounds = new Map<string, Round>();
 
-  constructor(plane: Plane) {
-    this.#plane = plane;
-    this.#peers = new PeerQuestions(plane.context);
+  constructor(proxy: ProxyContext) {
+    this.#proxy = proxy;
+    this.#peers = new ConnectCheckClient(proxy.context);
   }
 
   /** However many call at a time, a server is asked once after each of them. */
-  ask(call: HeldCall, tell: TellStanding): void {
+  check(call: PendingConnect, report: OnConnectResult): void {
     const key = `${call.isLocal} ${call.to.address} ${call.to.port}`;
-    const startMs = this.#plane.context.nowMs();
-    const under = this.#rounds.get(key);
-    if (under !== undefined && startMs - under.startMs < ROUND_MS) {
-      under.later.push(tell);
+    const startMs = this.#proxy.context.nowMs();
+    const running = this.#rounds.get(key);
+    if (running !== undefined && startMs - running.startMs < ROUND_MS) {
+      running.later.push(report);
       return;
     }
     const round: Round = { startMs, later: [] };
     this.#rounds.set(key, round);
-    this.#ask(call, (standing) => {
+    this.#check(call, (result) => {
       if (this.#rounds.get(key) === round) this.#rounds.delete(key);
-      tell(standing);
+      report(result);
       if (round.later.length > 0)
-        this.ask(call, (next) => {
+        this.check(call, (next) => {
           for (const one of round.later) one(next);
         });
     });
   }
 
-  #ask(call: HeldCall, answer: TellStanding): void {
+  #check(call: PendingConnect, done: OnConnectResult): void {
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
     // No rule can answer "unreachable" to a caller from elsewhere.
-    const tell: TellStanding = (standing) =>
-      answer(standing === "unreachable" && !call.isLocal ? "refused" : standing);
-    if (dials === undefined) tell("up");
-    else if (dials.length === 0) tell("refused");
+    const report: OnConnectResult = (result) =>
+      done(result === "unreachable" && !call.isLocal ? "refused" : result);
+    if (dials === undefined) report("up");
+    else if (dials.length === 0) report("refused");
     else
-      new Inquiry(dials, (dial, done) => this.#askOne(dial, done), this.#plane.context).begin(tell);
+      new EndpointScan(
+        dials,
+        (dial, done) => this.#probeOne(dial, done),
+        this.#proxy.context,
+      ).start(report);
   }
 
   close(): void {
     this.#peers.close();
   }
 
-  #askOne(dial: DialTarget, tell: TellStanding): void {
-    if (dial.is === "plain") probe(this.#plane.context, dial, tell);
-    else this.#peers.ask(dial, tell);
+  #probeOne(dial: DialTarget, report: OnConnectResult): void {
+    if (dial.is === "plain") probe(this.#proxy.context, dial, report);
+    else this.#peers.query(dial, report);
   }
 
   /** On its way to another host: of others only what comes to apps of this one is held. */
-  #isOfContainer({ to }: HeldCall): boolean {
-    const { view } = this.#plane;
+  #isOfContainer({ to }: PendingConnect): boolean {
+    const { view } = this.#proxy;
     if (view === undefined || view.ownPortAt(to) !== undefined) return false;
-    return isVirtual(to.address) || destinedFor(view, to).is !== "stranger";
+    return isVirtual(to.address) || resolveDestination(view, to).is !== "stranger";
   }
 
-  #dialsOfApp({ from, to }: HeldCall): readonly DialTarget[] | undefined {
-    const { view } = this.#plane;
+  #dialsOfApp({ from, to }: PendingConnect): readonly DialTarget[] | undefined {
+    const { view } = this.#proxy;
     if (view === undefined) return undefined;
     // As if a container called: one beside it then answers this host.
     const arrival = { is: "plain", ...to, caller: view.client(undefined).identity } as const;
@@ -96,17 +104,17 @@ export class Standings {
   }
 
   /** Of whom one has to listen; undefined: the agent answers by itself, or cannot know. */
-  #dialsFrom(call: HeldCall): readonly DialTarget[] | undefined {
-    const { view } = this.#plane;
+  #dialsFrom(call: PendingConnect): readonly DialTarget[] | undefined {
+    const { view } = this.#proxy;
     const { to } = call;
     if (view === undefined) return undefined;
     const own = view.ownPortAt(to);
     if (own !== undefined) return [ownApp(view, own, to.address, call.from.address)];
     const client = view.client(undefined);
-    const destined = destinedFor(view, to);
-    if (destined.is === "service") return this.#dialsOfPort(client, destined.port, call);
-    if (destined.is === "endpoint") {
-      const target = endpointPlan(client, destined.endpoint, to.address)?.pinned;
+    const destination = resolveDestination(view, to);
+    if (destination.is === "service") return this.#dialsOfPort(client, destination.port, call);
+    if (destination.is === "endpoint") {
+      const target = endpointPlan(client, destination.endpoint, to.address)?.pinned;
       return target && this.#dialsTo([target]);
     }
     if (isVirtual(to.address)) return [];
@@ -116,7 +124,7 @@ export class Standings {
   #dialsOfPort(
     client: ClientView,
     port: ServicePort,
-    call: HeldCall,
+    call: PendingConnect,
   ): readonly DialTarget[] | undefined {
     const destinations = destinationsOf(client, port);
     const targets = new Set<Target>();
@@ -133,23 +141,23 @@ export class Standings {
   }
 
   #dialsTo(targets: readonly Target[]): readonly DialTarget[] | undefined {
-    const { slots } = this.#plane.deps;
-    const isAway = ({ endpoint }: Target): boolean => isDown(slots, endpoint);
+    const { slots } = this.#proxy.deps;
+    const isHostDown = ({ endpoint }: Target): boolean => isDown(slots, endpoint);
     // Hosts that gossip believes down are asked last.
-    const inOrder = [...targets.filter((one) => !isAway(one)), ...targets.filter(isAway)];
+    const inOrder = [...targets.filter((one) => !isHostDown(one)), ...targets.filter(isHostDown)];
     const dials = inOrder.map((target) => this.#dialTo(target));
     return dials.every((dial) => dial !== undefined) ? dials : undefined;
   }
 
   /** Undefined: its host has no agent of ours that could be asked. */
   #dialTo({ endpoint, dialOpaque }: Target): DialTarget | undefined {
-    const { view } = this.#plane;
+    const { view } = this.#proxy;
     const own = view?.ownPortAt(endpoint);
     if (view !== undefined && own !== undefined) return ownApp(view, own, endpoint.address);
     if (dialOpaque.is === "plain") return dialOpaque;
     // Where a gateway is on the way, its silence would not tell whose it is.
-    if (dialOpaque.far !== undefined) return undefined;
-    return dialOpaque.alpn === ALPN_HBONE ? undefined : { ...dialOpaque, alpn: ALPN_STANDING };
+    if (dialOpaque.crossNetwork !== undefined) return undefined;
+    return dialOpaque.alpn === ALPN_HBONE ? undefined : { ...dialOpaque, alpn: ALPN_CONNECT_CHECK };
   }
 }
 
@@ -157,7 +165,7 @@ export class Standings {
 const ownApp = (view: MeshView, at: InboundAt, address: string, from = address): DialTarget =>
   appTarget({ view, at }, { is: "mesh", serverName: "", alpn: "", at: address }, { address: from });
 
-const originalOf = ({ from, to }: HeldCall): DialTarget => ({
+const originalOf = ({ from, to }: PendingConnect): DialTarget => ({
   is: "plain",
   ...to,
   source: from.address,
@@ -182,55 +190,55 @@ function destinationsOf(
 }
 
 /** Asks one endpoint after the other, some at a time, until one is up. */
-class Inquiry {
+class EndpointScan {
   readonly #dials: readonly DialTarget[];
-  readonly #askOne: (dial: DialTarget, done: TellStanding) => void;
+  readonly #probeOne: (dial: DialTarget, done: OnConnectResult) => void;
   readonly #context: ThreadContext;
   #next = 0;
-  #underWay = 0;
-  #isOver = false;
+  #inFlight = 0;
+  #isDone = false;
   /** Of those who answered. */
-  #worst: Standing = "silent";
+  #worst: ConnectResult = "silent";
 
   constructor(
     dials: readonly DialTarget[],
-    askOne: (dial: DialTarget, done: TellStanding) => void,
+    probeOne: (dial: DialTarget, done: OnConnectResult) => void,
     context: ThreadContext,
   ) {
     this.#dials = dials;
-    this.#askOne = askOne;
+    this.#probeOne = probeOne;
     this.#context = context;
   }
 
-  begin(tell: TellStanding): void {
-    const deadline = this.#context.deadline(() => over(this.#next < this.#dials.length));
-    const over = (isUp: boolean): void => {
-      if (this.#isOver) return;
-      this.#isOver = true;
+  start(report: OnConnectResult): void {
+    const deadline = this.#context.deadline(() => finish(this.#next < this.#dials.length));
+    const finish = (isUp: boolean): void => {
+      if (this.#isDone) return;
+      this.#isDone = true;
       deadline.cancel();
-      tell(isUp ? "up" : this.#worst);
+      report(isUp ? "up" : this.#worst);
     };
-    deadline.set(this.#context.nowMs() + ANSWER_MS);
+    deadline.set(this.#context.nowMs() + PROBE_TIMEOUT_MS);
     const more = (): void => {
-      while (!this.#isOver && this.#underWay < ASKED_AT_ONCE) {
+      while (!this.#isDone && this.#inFlight < CONCURRENT_PROBES) {
         const dial = this.#dials[this.#next];
         if (dial === undefined) break;
         this.#next++;
-        this.#underWay++;
-        this.#askOne(dial, (standing) => {
-          this.#underWay--;
-          if (standing === "up") over(true);
-          else this.#note(standing);
+        this.#inFlight++;
+        this.#probeOne(dial, (result) => {
+          this.#inFlight--;
+          if (result === "up") finish(true);
+          else this.#recordFailure(result);
           more();
         });
       }
-      if (this.#underWay === 0) over(false);
+      if (this.#inFlight === 0) finish(false);
     };
     more();
   }
 
   /** One that refuses is an answer, whoever else is silent. */
-  #note(standing: Standing): void {
-    if (standing === "refused" || this.#worst === "silent") this.#worst = standing;
+  #recordFailure(result: ConnectResult): void {
+    if (result === "refused" || this.#worst === "silent") this.#worst = result;
   }
 }

@@ -2,26 +2,26 @@
 // server.ts is the other end.
 
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
-import type { Standing, TellStanding } from "../../base/net/pending-connect.ts";
+import type { ConnectResult, OnConnectResult } from "../../base/net/pending-connect.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
-import { Guarded } from "../connection/error-boundary.ts";
+import { ErrorBoundary } from "../connection/error-boundary.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import { ANSWER_MS, probe } from "./probe.ts";
+import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
 /** Each is the byte that says it. */
-export const STANDINGS: readonly Standing[] = ["up", "refused", "unreachable", "silent"];
-const QUESTION = Uint8Array.of(63); // ?
+export const CONNECT_RESULTS: readonly ConnectResult[] = ["up", "refused", "unreachable", "silent"];
+const QUERY = Uint8Array.of(63); // ?
 /** A connection without questions is kept for so long. */
 const IDLE_MS = 10_000;
 /** An agent that opens its listener anew, with a new certificate, refuses for a moment. */
-const AGAIN_MS = 50;
+const RETRY_DELAY_MS = 50;
 /** An agent that knows no such questions is asked again after this. */
-const MUTE_MS = 60_000;
+const UNSUPPORTED_RETRY_MS = 60_000;
 const SILENT_MAX = 4_096;
 
-export class PeerQuestions {
+export class ConnectCheckClient {
   readonly #context: ThreadContext;
-  readonly #lines = new Map<string, Line>();
+  readonly #connections = new Map<string, CheckConnection>();
   /** Whose last connection ended without an answer: its agent knows no such questions, or ended. */
   readonly #silent = new Set<string>();
 
@@ -29,92 +29,93 @@ export class PeerQuestions {
     this.#context = context;
   }
 
-  ask(target: MeshTarget, tell: TellStanding): void {
+  query(target: MeshTarget, report: OnConnectResult): void {
     const key = `${target.as} ${target.address} ${target.port} ${target.serverName} ${target.peers.join(" ")}`;
-    const line = this.#lines.get(key);
+    const connection = this.#connections.get(key);
     // Its peer may have ended it while it was idle.
-    if (line !== undefined) line.ask(tell, () => this.ask(target, tell));
-    else this.#begin(key, target, tell);
+    if (connection !== undefined) connection.query(report, () => this.query(target, report));
+    else this.#connect(key, target, report);
   }
 
   /** Why a connection of TLS failed, the runtime does not tell: it says ECONNREFUSED of a host that is away, too. */
-  #begin(key: string, target: MeshTarget, tell: TellStanding, isAgain = false): void {
-    probe(this.#context, target, (standing) => {
-      if (standing === "up") this.#lineTo(key, target).ask(tell, () => this.ask(target, tell));
-      else if (standing !== "refused" || isAgain) tell(standing);
+  #connect(key: string, target: MeshTarget, report: OnConnectResult, isRetry = false): void {
+    probe(this.#context, target, (result) => {
+      if (result === "up")
+        this.#connectionTo(key, target).query(report, () => this.query(target, report));
+      else if (result !== "refused" || isRetry) report(result);
       else {
-        const again = this.#context.deadline(() => this.#begin(key, target, tell, true));
-        again.set(this.#context.nowMs() + AGAIN_MS);
+        const retry = this.#context.deadline(() => this.#connect(key, target, report, true));
+        retry.set(this.#context.nowMs() + RETRY_DELAY_MS);
       }
     });
   }
 
-  #lineTo(key: string, target: MeshTarget): Line {
-    const known = this.#lines.get(key);
+  #connectionTo(key: string, target: MeshTarget): CheckConnection {
+    const known = this.#connections.get(key);
     if (known !== undefined) return known;
     const isSecond = this.#silent.delete(key);
-    const line = new Line(target, this.#context, isSecond, (isSilent) => {
-      if (this.#lines.get(key) === line) this.#lines.delete(key);
+    const connection = new CheckConnection(target, this.#context, isSecond, (isSilent) => {
+      if (this.#connections.get(key) === connection) this.#connections.delete(key);
       if (isSilent && this.#silent.size < SILENT_MAX) this.#silent.add(key);
     });
-    this.#lines.set(key, line);
-    return line;
+    this.#connections.set(key, connection);
+    return connection;
   }
 
   close(): void {
-    for (const line of [...this.#lines.values()]) line.close();
+    for (const connection of [...this.#connections.values()]) connection.close();
   }
 }
 
-interface Question {
-  readonly tell: TellStanding;
-  again(): void;
+interface Query {
+  readonly report: OnConnectResult;
+  retry(): void;
 }
 
-class Line extends Guarded {
+class CheckConnection extends ErrorBoundary {
   #stream: Stream;
   readonly #isSecond: boolean;
-  readonly #gone: (isSilent: boolean) => void;
+  readonly #onClosed: (isSilent: boolean) => void;
   readonly #deadline: Deadline;
   /** In the order in which they are answered. */
-  readonly #waiting: Question[] = [];
+  readonly #waiting: Query[] = [];
   /** The last ones of these, which the stream has not taken yet. */
   #unsent = 0;
   #isOpen = false;
-  #hasAnswered = false;
-  #isOver = false;
-  #isMute = false;
+  #hasReplied = false;
+  #isDone = false;
+  #isUnsupported = false;
 
   /** `isSecond`: the one before ended without an answer. */
   constructor(
     target: MeshTarget,
     context: ThreadContext,
     isSecond: boolean,
-    gone: (isSilent: boolean) => void,
+    onClosed: (isSilent: boolean) => void,
   ) {
     super(context);
     this.#isSecond = isSecond;
-    this.#gone = gone;
-    this.#deadline = context.deadline(() => this.#over("silent"));
+    this.#onClosed = onClosed;
+    this.#deadline = context.deadline(() => this.#finish("silent"));
     this.#stream = context.deps.network.dial(target, this);
   }
 
-  ask(tell: TellStanding, again: () => void): void {
-    if (this.#isMute) {
-      tell("up");
+  query(report: OnConnectResult, retry: () => void): void {
+    if (this.#isUnsupported) {
+      report("up");
       return;
     }
-    if (this.#waiting.push({ tell, again }) === 1) this.#limit(ANSWER_MS);
+    if (this.#waiting.push({ report, retry }) === 1) this.#setTimeout(PROBE_TIMEOUT_MS);
     this.#unsent++;
     this.#send();
   }
 
   #send(): void {
-    while (this.#isOpen && this.#unsent > 0 && this.#stream.write(QUESTION, 0, 1) === 1)
+    while (this.#isOpen && this.#unsent > 0 && this.#stream.write(QUERY, 0, 1) === 1)
       this.#unsent--;
   }
 
-  #limit(ms: number): void {
+  #setTimeout(ms: number): void {
     this.#deadline.set(this.context.nowMs() + ms);
   }
 
@@ -125,10 +126,10 @@ class Line extends Guarded {
   }
 
   protected override received(_: Stream, bytes: Uint8Array, start: number, end: number): void {
-    this.#hasAnswered = true;
-    for (const answer of bytes.slice(start, end))
-      this.#waiting.shift()?.tell(STANDINGS[answer] ?? "up");
-    this.#limit(this.#waiting.length === 0 ? IDLE_MS : ANSWER_MS);
+    this.#hasReplied = true;
+    for (const reply of bytes.slice(start, end))
+      this.#waiting.shift()?.report(CONNECT_RESULTS[reply] ?? "up");
+    this.#setTimeout(this.#waiting.length === 0 ? IDLE_MS : PROBE_TIMEOUT_MS);
   }
 
   protected override writable(): void {
@@ -148,27 +149,27 @@ class Line extends Guarded {
   }
 
   close(): void {
-    this.#over("up");
+    this.#finish("up");
   }
 
   #lost(): void {
-    const unanswered = this.#waiting.splice(0);
-    if (this.#hasAnswered || !this.#isSecond) {
-      this.#over("up", !this.#hasAnswered);
-      for (const question of unanswered) question.again();
+    const pending = this.#waiting.splice(0);
+    if (this.#hasReplied || !this.#isSecond) {
+      this.#finish("up", !this.#hasReplied);
+      for (const query of pending) query.retry();
     } else {
-      this.#isMute = true;
-      this.#limit(MUTE_MS);
-      for (const { tell } of unanswered) tell("up");
+      this.#isUnsupported = true;
+      this.#setTimeout(UNSUPPORTED_RETRY_MS);
+      for (const { report } of pending) report("up");
     }
   }
 
-  #over(standing: Standing, isSilent = false): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+  #finish(result: ConnectResult, isSilent = false): void {
+    if (this.#isDone) return;
+    this.#isDone = true;
     this.#deadline.cancel();
-    this.#gone(isSilent);
+    this.#onClosed(isSilent);
     this.#stream.reset();
-    for (const { tell } of this.#waiting.splice(0)) tell(standing);
+    for (const { report } of this.#waiting.splice(0)) report(result);
   }
 }

@@ -27,8 +27,8 @@ test("a failed connect() to a service breaks its caller's edge, and is recorded"
 
 test("a call to no service, and a call from outside, make no edge", () => {
   const { client, server } = new MeshFixture();
-  const stranger = { from, to: { address: "192.0.2.1", port: 80 }, isLocal: true };
-  reportFailedConnect(client.plane, stranger, "refused", uidOf);
+  const unknown = { from, to: { address: "192.0.2.1", port: 80 }, isLocal: true };
+  reportFailedConnect(client.plane, unknown, "refused", uidOf);
   const inbound = { from, to: { address: "10.0.0.2", port: 8_080 }, isLocal: false };
   reportFailedConnect(server.plane, inbound, "refused", uidOf);
   expect([client.count(CLOSED), server.count(CLOSED)]).toEqual([0, 0]);

@@ -3,7 +3,7 @@ import { SeededRandom } from "../../base/clock.ts";
 import { SharedSlots } from "../../base/slots.ts";
 import { CallerShares, type Share, SLOTS_PER_CALLER } from "./caller-shares.ts";
 
-const PLACES = 4_096;
+const CALLER_CAPACITY = 4_096;
 const hash = (text: string): number => Bun.hash.crc32(text);
 
 class Connection {
@@ -14,15 +14,15 @@ class Connection {
   constructor(thread: Thread, caller: Share) {
     this.thread = thread;
     this.caller = caller;
-    thread.shares.fellSilent(caller, this);
+    thread.shares.markSilent(caller, this);
   }
   speak(): void {
     this.hasSpoken = true;
-    this.thread.shares.spoke(this.caller, this);
+    this.thread.shares.unmarkSilent(this.caller, this);
   }
   close(): void {
     this.isOpen = false;
-    this.thread.shares.spoke(this.caller, this);
+    this.thread.shares.unmarkSilent(this.caller, this);
     this.thread.shares.leave(this.caller);
   }
   cut(): void {
@@ -38,17 +38,17 @@ class Thread {
       {
         connectionsMax: agent.connectionsMax,
         connectionsSlot: 0,
-        callerSlots: { first: 1, count: PLACES * SLOTS_PER_CALLER },
+        callerSlots: { first: 1, count: CALLER_CAPACITY * SLOTS_PER_CALLER },
       },
       {
         slots: agent.slots,
         hash,
         wallMs: () => agent.nowMs,
-        askOthers: () => {
-          for (const { shares } of agent.threads) if (shares !== this.shares) shares.relieve();
+        requestShed: () => {
+          for (const { shares } of agent.threads) if (shares !== this.shares) shares.shed();
         },
-        onDropped: (caller, _, isFirst) => isFirst && agent.told.push(`dropped ${caller.key}`),
-        onRefused: (caller, _, isFirst) => isFirst && agent.told.push(`refused ${caller.key}`),
+        onDropped: (caller, _, isFirst) => isFirst && agent.events.push(`dropped ${caller.key}`),
+        onRefused: (caller, _, isFirst) => isFirst && agent.events.push(`refused ${caller.key}`),
       },
     );
   }
@@ -64,9 +64,9 @@ class Thread {
 }
 
 class Agent {
-  readonly slots = new SharedSlots(new ArrayBuffer((1 + PLACES * SLOTS_PER_CALLER) * 4));
+  readonly slots = new SharedSlots(new ArrayBuffer((1 + CALLER_CAPACITY * SLOTS_PER_CALLER) * 4));
   readonly threads: Thread[] = [];
-  readonly told: string[] = [];
+  readonly events: string[] = [];
   readonly connectionsMax: number;
   nowMs = 600_000;
   constructor(connectionsMax: number, threads = 1) {
@@ -96,7 +96,7 @@ const openOf = (connections: readonly Connection[]): number =>
 test("one caller may have every connection while nobody else wants one", () => {
   const agent = new Agent(300);
   expect(openOf(agent.thread.many(300, "a"))).toBe(300);
-  expect(agent.told).toEqual([]);
+  expect(agent.events).toEqual([]);
 });
 
 test("at the limit the largest caller loses its oldest silent connection, whoever comes", () => {
@@ -136,7 +136,7 @@ test("a caller within its part keeps its silent connections, on every thread, wh
       expect(talkers(thread, 1, "c")).toHaveLength(1);
     }
   expect(openOf(fresh)).toBe(20);
-  expect(agent.told).toEqual([]);
+  expect(agent.events).toEqual([]);
 });
 
 test("members of one caller cannot use up what is kept for others", () => {
@@ -179,10 +179,10 @@ test("silent connections of another thread make room as well", () => {
 test("a caller is named once a minute, by whichever thread", () => {
   const agent = new Agent(10, 3);
   for (const thread of agent.threads) thread.many(20, "greedy");
-  expect(agent.told).toEqual(["dropped greedy"]);
+  expect(agent.events).toEqual(["dropped greedy"]);
   agent.nowMs += 60_000;
   agent.thread.many(5, "greedy");
-  expect(agent.told).toEqual(["dropped greedy", "dropped greedy"]);
+  expect(agent.events).toEqual(["dropped greedy", "dropped greedy"]);
 });
 
 test("callers that come once and never again are forgotten", () => {

@@ -12,7 +12,7 @@
 import type { Slots } from "../../base/slots.ts";
 
 /** A connection that may have to give way while it is silent. */
-export interface Silent {
+export interface SilentConnection {
   /** Resets it and calls CallerShares.leave(). */
   cut(): void;
 }
@@ -42,10 +42,10 @@ export interface CallerSharesDeps {
   hash(text: string): number;
   wallMs(): number;
   /** The limit is exceeded and this thread has nothing to drop: others may. */
-  askOthers(): void;
+  requestShed(): void;
   /** `isFirst`: this minute no thread has told of this caller. */
-  onDropped(caller: Share, held: number, isFirst: boolean): void;
-  onRefused(caller: Share, held: number, isFirst: boolean): void;
+  onDropped(caller: Share, connections: number, isFirst: boolean): void;
+  onRefused(caller: Share, connections: number, isFirst: boolean): void;
 }
 
 /** Its connections, and the minute in which the log last named it. */
@@ -55,10 +55,10 @@ const RESERVE = 1 / 8;
 /** Callers that are compared to find the largest. */
 const COMPARED_MAX = 64;
 /** Callers without a connection that are remembered, for each group. */
-const IDLE_KEPT_MAX = 256;
+const IDLE_CALLERS_MAX = 256;
 const MINUTE_MS = 60_000;
 /** Other threads are asked to drop silent connections this often at most; they drop as many as are too many. */
-const ASK_EVERY_MS = 10;
+const SHED_INTERVAL_MS = 10;
 
 class Node implements Share {
   readonly key: CallerKey;
@@ -72,12 +72,12 @@ class Node implements Share {
   /** Silent connections on this thread, its nodes' included. */
   silentHere = 0;
   /** Nodes that have silent connections on this thread, and some that had. */
-  readonly yielding = new Set<Node>();
-  isInYielding = false;
+  readonly droppable = new Set<Node>();
+  isInDroppable = false;
   /** The largest of them, when one was last looked for. */
   largest: Node | undefined;
   /** In the order they came. */
-  readonly silent = new Set<Silent>();
+  readonly silent = new Set<SilentConnection>();
 
   constructor(key: CallerKey, parent: Node | undefined, slot: number) {
     this.key = key;
@@ -90,7 +90,7 @@ export class CallerShares {
   readonly #config: CallerSharesConfig;
   readonly #deps: CallerSharesDeps;
   readonly #root: Node;
-  #askedMs = 0;
+  #shedRequestedMs = 0;
 
   constructor(config: CallerSharesConfig, deps: CallerSharesDeps) {
     this.#config = config;
@@ -107,10 +107,10 @@ export class CallerShares {
 
   #add(parent: Node, key: CallerKey): Node {
     const { first, count } = this.#config.callerSlots;
-    const places = Math.floor(count / SLOTS_PER_CALLER);
+    const buckets = Math.floor(count / SLOTS_PER_CALLER);
     const path = parent === this.#root ? `${key}` : `${parent.key} ${key}`;
-    const place = (this.#deps.hash(path) >>> 0) % places;
-    const node = new Node(key, parent, first + place * SLOTS_PER_CALLER);
+    const bucket = (this.#deps.hash(path) >>> 0) % buckets;
+    const node = new Node(key, parent, first + bucket * SLOTS_PER_CALLER);
     parent.nodes.set(key, node);
     return node;
   }
@@ -122,17 +122,17 @@ export class CallerShares {
 
   /** Half of the connections are in use. */
   get isScarce(): boolean {
-    return this.#held(this.#root) * 2 >= this.#config.connectionsMax;
+    return this.#connectionsOf(this.#root) * 2 >= this.#config.connectionsMax;
   }
 
   /** Counts one more connection of this caller. False: there is no room for it, and it is not counted. */
   enter(caller: Share): boolean {
     const node = caller as Node;
     const total = this.#count(node);
-    if (total <= this.#config.connectionsMax || this.#makeRoom(node, total)) return true;
-    const { isFirst, held } = this.#tell(node);
+    if (total <= this.#config.connectionsMax || this.#freeCapacity(node, total)) return true;
+    const { isFirst, connections } = this.#claimReport(node);
     this.leave(caller);
-    this.#deps.onRefused(caller, held, isFirst);
+    this.#deps.onRefused(caller, connections, isFirst);
     return false;
   }
 
@@ -153,9 +153,9 @@ export class CallerShares {
       slots.hold(node.slot, -1);
       if (--node.here > 0 || node.parent === undefined) continue;
       node.parent.busyNodes--;
-      if (node.parent.nodes.size <= IDLE_KEPT_MAX) continue;
+      if (node.parent.nodes.size <= IDLE_CALLERS_MAX) continue;
       node.parent.nodes.delete(node.key);
-      forgetSilence(node, node.parent);
+      removeFromDroppable(node, node.parent);
     }
   }
 
@@ -168,19 +168,19 @@ export class CallerShares {
   }
 
   /** It may be dropped from now on. */
-  fellSilent(caller: Share, connection: Silent): void {
+  markSilent(caller: Share, connection: SilentConnection): void {
     const leaf = caller as Node;
     leaf.silent.add(connection);
     for (let node: Node | undefined = leaf; node !== undefined; node = node.parent) {
       node.silentHere++;
-      if (node.isInYielding) continue;
-      node.isInYielding = true;
-      node.parent?.yielding.add(node);
+      if (node.isInDroppable) continue;
+      node.isInDroppable = true;
+      node.parent?.droppable.add(node);
     }
   }
 
   /** It may not be dropped any more: it has spoken, or is gone. */
-  spoke(caller: Share, connection: Silent): void {
+  unmarkSilent(caller: Share, connection: SilentConnection): void {
     const leaf = caller as Node;
     if (!leaf.silent.delete(connection)) return;
     for (let node: Node | undefined = leaf; node !== undefined; node = node.parent)
@@ -190,7 +190,7 @@ export class CallerShares {
   // ---- at the limit
 
   /** For a connection that is counted already. */
-  #makeRoom(newcomer: Node, total: number): boolean {
+  #freeCapacity(newcomer: Node, total: number): boolean {
     const greediest = this.#greediest(0);
     const isGroupWithin = this.#isWithin(groupOf(newcomer));
     if (!isGroupWithin && !this.#isWithin(newcomer)) {
@@ -202,21 +202,21 @@ export class CallerShares {
     const reserve = Math.ceil(connectionsMax * RESERVE);
     // The second half is for callers whose group is within its part: members of a large group cannot use it up.
     if (total <= connectionsMax + (isGroupWithin ? reserve : Math.floor(reserve / 2))) {
-      this.#askOthers();
+      this.#requestShed();
       return true;
     }
     return isGroupWithin && this.#drop(this.#largestLeaf(this.#root, () => true));
   }
 
-  #askOthers(): void {
+  #requestShed(): void {
     const nowMs = this.#deps.wallMs();
-    if (Math.abs(nowMs - this.#askedMs) < ASK_EVERY_MS) return;
-    this.#askedMs = nowMs;
-    this.#deps.askOthers();
+    if (Math.abs(nowMs - this.#shedRequestedMs) < SHED_INTERVAL_MS) return;
+    this.#shedRequestedMs = nowMs;
+    this.#deps.requestShed();
   }
 
   /** Another thread let somebody in beyond the limit: silent connections of callers above their part make up for it. */
-  relieve(): void {
+  shed(): void {
     const { connectionsMax, connectionsSlot } = this.#config;
     while (this.#deps.slots.read(connectionsSlot) > connectionsMax)
       if (!this.#drop(this.#greediest(1))) return;
@@ -231,8 +231,9 @@ export class CallerShares {
   #largestLeaf(parent: Node, mayLose: (node: Node) => boolean): Node | undefined {
     let largest: Node | undefined;
     let leaf: Node | undefined;
-    for (const node of this.#yieldingIn(parent)) {
-      const isLarger = largest === undefined || this.#held(node) > this.#held(largest);
+    for (const node of this.#droppableIn(parent)) {
+      const isLarger =
+        largest === undefined || this.#connectionsOf(node) > this.#connectionsOf(largest);
       if (!isLarger || !mayLose(node)) continue;
       const found = node.silent.size > 0 ? node : this.#largestLeaf(node, mayLose);
       if (found === undefined) continue;
@@ -244,12 +245,12 @@ export class CallerShares {
   }
 
   /** The largest of last time, and some others. */
-  *#yieldingIn(parent: Node): Iterable<Node> {
+  *#droppableIn(parent: Node): Iterable<Node> {
     const { largest } = parent;
     if (largest !== undefined && largest.silentHere > 0) yield largest;
     let compared = 0;
-    for (const node of parent.yielding) {
-      if (node.silentHere === 0) forgetSilence(node, parent);
+    for (const node of parent.droppable) {
+      if (node.silentHere === 0) removeFromDroppable(node, parent);
       else if (compared++ === COMPARED_MAX) return;
       else yield node;
     }
@@ -259,49 +260,49 @@ export class CallerShares {
   #isLarger(one: Node, other: Node): boolean {
     const groups = [groupOf(one), groupOf(other)] as const;
     const [a, b] = groups[0] === groups[1] ? [one, other] : groups;
-    return this.#held(a) >= this.#held(b);
+    return this.#connectionsOf(a) >= this.#connectionsOf(b);
   }
 
-  #held(node: Node): number {
+  #connectionsOf(node: Node): number {
     return this.#deps.slots.read(node.slot);
   }
 
   #isWithin(node: Node, others = 0): boolean {
-    return this.#held(node) <= this.#partOf(node, others);
+    return this.#connectionsOf(node) <= this.#fairShareOf(node, others);
   }
 
   /** By the callers that this thread knows: connections are spread over threads at random. */
-  #partOf({ parent }: Node, others: number): number {
+  #fairShareOf({ parent }: Node, others: number): number {
     if (parent === undefined) return this.#config.connectionsMax;
     const count = Math.max(1, parent.busyNodes) + (parent === this.#root ? others : 0);
-    return this.#partOf(parent, others) / count;
+    return this.#fairShareOf(parent, others) / count;
   }
 
   /** The oldest silent connection of `from`. False: it has none. */
   #drop(from: Node | undefined): boolean {
     const [oldest] = from?.silent ?? [];
     if (from === undefined || oldest === undefined) return false;
-    const { isFirst, held } = this.#tell(from);
-    this.spoke(from, oldest); // whatever cut() does, it is not chosen again
-    this.#deps.onDropped(from, held, isFirst);
+    const { isFirst, connections } = this.#claimReport(from);
+    this.unmarkSilent(from, oldest); // whatever cut() does, it is not chosen again
+    this.#deps.onDropped(from, connections, isFirst);
     oldest.cut();
     return true;
   }
 
   /** `held`: by its group. */
-  #tell(caller: Node): { readonly isFirst: boolean; readonly held: number } {
+  #claimReport(caller: Node): { readonly isFirst: boolean; readonly connections: number } {
     const { slots, wallMs } = this.#deps;
     const group = groupOf(caller);
     const minute = Math.floor(wallMs() / MINUTE_MS) | 0;
     const last = slots.read(caller.slot + 1);
     const isFirst = last !== minute && slots.exchange(caller.slot + 1, last, minute) === last;
-    return { isFirst, held: this.#held(group) };
+    return { isFirst, connections: this.#connectionsOf(group) };
   }
 }
 
-function forgetSilence(node: Node, parent: Node): void {
-  parent.yielding.delete(node);
-  node.isInYielding = false;
+function removeFromDroppable(node: Node, parent: Node): void {
+  parent.droppable.delete(node);
+  node.isInDroppable = false;
 }
 
 /** The share at the first level that it is, or is part of. */

@@ -6,7 +6,7 @@ import type { CallerShares, Share } from "./caller-shares.ts";
 /** Their users divide it. */
 export const NO_WORKLOAD = "programs of no workload";
 /** Together they have the part of one caller; their addresses divide it. */
-const OUTSIDERS = "outsiders";
+const EXTERNAL_CLIENTS = "outsiders";
 
 /** A program of this host, by the listener that the kernel chose for it. Those of no workload share one: there `userOf` says whose it is,
  *  which costs a question to the kernel, and so is asked only when connections become scarce. */
@@ -31,17 +31,17 @@ export const callerOfPeer = (
 ): Share => shares.of(peerAddress, identity);
 
 /** It has proven nothing. */
-export const callerOutside = (
+export const externalCaller = (
   shares: CallerShares,
   { peerAddress }: Pick<Stream, "peerAddress">,
-): Share => clientOutside(shares, networkOf(peerAddress));
+): Share => externalCallerIn(shares, networkOf(peerAddress));
 
 /** `network`: as networkOf() has it. */
-export const clientOutside = (shares: CallerShares, network: string): Share =>
-  shares.of(OUTSIDERS, network);
+export const externalCallerIn = (shares: CallerShares, network: string): Share =>
+  shares.of(EXTERNAL_CLIENTS, network);
 
 export function describeCaller({ key, parent }: Share): string {
   if (parent?.parent === undefined) return `${key}`;
-  if (parent.key === OUTSIDERS) return `${key} (outside of the mesh)`;
+  if (parent.key === EXTERNAL_CLIENTS) return `${key} (outside of the mesh)`;
   return parent.key === NO_WORKLOAD ? `${parent.key} (${key})` : `host ${parent.key} (${key})`;
 }

@@ -42,7 +42,7 @@ export interface DataPlaneConfig {
   readonly replayBytesMax: number;
   /** Requests of one thread that may wait for a decision from elsewhere at once: others are answered 503. Each holds its head, and what came
    *  with it. A caller may have as many as are still free, so half of them if it is the only one. Default 4,096. */
-  readonly heldRequestsMax: number;
+  readonly pausedRequestsMax: number;
   /** Requests on one downstream connection before it is closed in order; 0: no bound. Default 0, as Envoy. */
   readonly requestsPerConnectionMax: number;
   /** Once draining, how long open requests may take until their connections are cut. Default 45,000. */
@@ -71,7 +71,7 @@ export const DATA_PLANE_DEFAULTS: DataPlaneConfig = {
   connectionsMax: 65_536,
   lingerMs: 1_000,
   replayBytesMax: 65_536,
-  heldRequestsMax: 4_096,
+  pausedRequestsMax: 4_096,
   requestsPerConnectionMax: 0,
   drainTimeoutMs: 45_000,
   connectionsSlot: 0,

@@ -5,17 +5,17 @@ import type { Network, OriginalDestination } from "../../base/net/net.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { TimerWheel } from "../../base/timer-wheel.ts";
 import type { AccessLog } from "../../observe/logs/access-log.ts";
-import type { DecisionBook } from "../../observe/logs/denial-log.ts";
+import type { DenialLog } from "../../observe/logs/denial-log.ts";
 import type { SeriesTable } from "../../observe/metrics/series.ts";
-import type { JudgeDeps } from "../../policy/jwt/validate.ts";
+import type { VerifyDeps } from "../../policy/jwt/validate.ts";
 import type { Http2Deps } from "../../protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 
 /** For tokens of end users. */
 export interface TokenDeps {
-  readonly verify: JudgeDeps["verify"];
+  readonly verify: VerifyDeps["verify"];
   /** Some token needs newer keys than are known of that URL; hearKeys() follows, always. */
-  askKeys(url: string): void;
+  requestKeys(url: string): void;
   /** See TokenDeskDeps. */
   onJudging?(): void;
 }
@@ -32,7 +32,7 @@ export interface DataPlaneDeps {
   readonly buckets: KeyedBuckets;
   readonly metrics: SeriesTable;
   readonly accessLog: AccessLog;
-  readonly decisions: DecisionBook;
+  readonly decisions: DenialLog;
   readonly log: Log;
   readonly tokens: TokenDeps;
   /** Is this an address of this host now, whatever the snapshot knows? */
@@ -44,7 +44,7 @@ export interface DataPlaneDeps {
   /** The agent has more connections than it may: the other threads drop silent ones (DataPlane.shed). */
   shedElsewhere(): void;
   /** The answer to an ACME authority that asks for this token (challenge.ts). Absent: no gateway runs here. */
-  challengeAnswer?(token: string): string | undefined;
+  challengeResponse?(token: string): string | undefined;
   /** A bug of ours was caught at a connection's root; the connection is gone, the rest goes on. */
   bug(error: unknown): void;
 }

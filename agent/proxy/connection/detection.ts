@@ -3,18 +3,18 @@
 import type { Stream } from "../../base/net/net.ts";
 import { type Detected, detect, isWorthDetecting } from "../../protocol/detect.ts";
 import { FirstBytes } from "./first-bytes.ts";
-import { type FirstWord, isServerFirst, noteServerFirst } from "./server-first.ts";
+import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 /** Takes the stream over: sets its handler, or resets it. Bytes that came so far follow as the handler's first event. `spoke`, if given, wants to
  *  know who of an opaque connection speaks first. */
-export type TakeOver = (protocol: "http" | "opaque", spoke?: FirstWord) => void;
+export type TakeOver = (protocol: "http" | "opaque", onFirstByte?: OnFirstByte) => void;
 
 /** `place`: where it goes, as all that goes there says. */
 export function detectProtocol(
   stream: Stream,
   context: ThreadContext,
-  place: string,
+  destinationKey: string,
   takeOver: TakeOver,
 ): void {
   const { slots } = context.deps;
@@ -22,9 +22,9 @@ export function detectProtocol(
     takeOver("http");
     return;
   }
-  if (isServerFirst(slots, place))
-    takeOver("opaque", (by) => noteServerFirst(slots, place, by === "server"));
-  else new Detection(stream, context, place, takeOver);
+  if (isServerFirst(slots, destinationKey))
+    takeOver("opaque", (by) => noteServerFirst(slots, destinationKey, by === "server"));
+  else new Detection(stream, context, destinationKey, takeOver);
 }
 
 class Detection extends FirstBytes {
@@ -32,22 +32,22 @@ class Detection extends FirstBytes {
   /** A request may be on its way: it gets the time that a head may take. */
   #isLineBegun = false;
 
-  constructor(stream: Stream, context: ThreadContext, place: string, takeOver: TakeOver) {
-    super(stream, context, place, context.config.detectTimeoutMs);
+  constructor(stream: Stream, context: ThreadContext, destinationKey: string, takeOver: TakeOver) {
+    super(stream, context, destinationKey, context.config.detectTimeoutMs);
     this.#takeOver = takeOver;
   }
 
-  protected override look(bytes: Uint8Array, start: number, end: number): void {
-    const { stream, held } = this;
-    if (held.isEmpty) {
+  protected override inspect(bytes: Uint8Array, start: number, end: number): void {
+    const { stream, buffered } = this;
+    if (buffered.isEmpty) {
       const found = detect(bytes, start, end);
-      if (this.#isUnsure(found)) held.add(bytes, start, end);
+      if (this.#isUnsure(found)) buffered.add(bytes, start, end);
       else if (this.#decide(protocolOf(found))) stream.handler.onData(stream, bytes, start, end);
       return;
     }
-    held.add(bytes, start, end);
-    if (!isWorthDetecting(bytes, start, end, held.length)) return;
-    const found = held.shownTo(detect);
+    buffered.add(bytes, start, end);
+    if (!isWorthDetecting(bytes, start, end, buffered.length)) return;
+    const found = buffered.peek(detect);
     if (!this.#isUnsure(found)) this.#decide(protocolOf(found));
   }
 
@@ -57,15 +57,15 @@ class Detection extends FirstBytes {
   }
 
   #decide(protocol: "http" | "opaque", wasSilent = false): boolean {
-    return this.decide((spoke) => this.#takeOver(protocol, spoke), wasSilent);
+    return this.decide((onFirstByte) => this.#takeOver(protocol, onFirstByte), wasSilent);
   }
 
-  protected override late(): void {
-    if (this.#isLineBegun) this.waitOn(this.context.config.headerTimeoutMs);
-    else this.#decide("opaque", this.held.isEmpty);
+  protected override onTimeout(): void {
+    if (this.#isLineBegun) this.setDeadline(this.context.config.headerTimeoutMs);
+    else this.#decide("opaque", this.buffered.isEmpty);
     this.#isLineBegun = false;
   }
-  protected override cutShort(): void {
+  protected override onEarlyEnd(): void {
     this.#decide("opaque");
   }
 }

@@ -2,7 +2,7 @@
 import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-export abstract class Guarded<Context extends ThreadContext = ThreadContext>
+export abstract class ErrorBoundary<Context extends ThreadContext = ThreadContext>
   implements StreamHandler
 {
   protected readonly context: Context;
@@ -24,48 +24,48 @@ export abstract class Guarded<Context extends ThreadContext = ThreadContext>
     try {
       this.opened(stream);
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
   onData(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
     try {
       this.received(stream, bytes, start, end);
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
   onWritable(stream: Stream): void {
     try {
       this.writable(stream);
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
   onEnd(stream: Stream): void {
     try {
       this.ended(stream);
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
   onClose(stream: Stream, reason: CloseReason): void {
     try {
       this.closed(stream, reason);
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
 
   /** For what is not an event of its stream. */
-  protected guarded(run: () => void): void {
+  protected runProtected(run: () => void): void {
     try {
       run();
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
 
-  protected fell(error: unknown): void {
+  protected onInternalError(error: unknown): void {
     this.context.deps.bug(error);
     this.abandon();
   }

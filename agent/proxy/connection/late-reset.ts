@@ -3,7 +3,7 @@
 // answer must not look complete (record 23).
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { Guarded } from "./error-boundary.ts";
+import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
@@ -13,8 +13,8 @@ export const RESET_DELAY_MAX_MS = 30_000;
 const PAUSE_MIN_MS = 10;
 const PAUSE_MAX_MS = 500;
 
-export class LateReset extends Guarded implements OpenConnection, Due {
-  openAt = -1;
+export class LateReset extends ErrorBoundary implements OpenConnection, Due {
+  openIndex = -1;
   readonly #stream: Stream;
   readonly #brokenBytes: number;
   readonly #deadline: Deadline;
@@ -35,14 +35,14 @@ export class LateReset extends Guarded implements OpenConnection, Due {
     this.#untilMs = context.nowMs() + RESET_DELAY_MAX_MS;
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.#deadline.set(context.nowMs() + this.#pauseMs);
-    context.heard(predecessor);
+    context.markActive(predecessor);
     context.open.replace(predecessor, this);
     stream.handler = this;
     stream.resetIfAbandoned?.();
   }
 
   onDue(): void {
-    this.guarded(() => {
+    this.runProtected(() => {
       const nowMs = this.context.nowMs();
       if (nowMs < this.#untilMs && this.#stream.hasUndelivered?.(this.#brokenBytes) === true) {
         this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MAX_MS);
@@ -58,7 +58,7 @@ export class LateReset extends Guarded implements OpenConnection, Due {
   protected override ended(): void {}
 
   protected override closed(_stream: Stream, _reason: CloseReason): void {
-    this.#over();
+    this.#finish();
   }
 
   protected override abandon(): void {
@@ -66,7 +66,7 @@ export class LateReset extends Guarded implements OpenConnection, Due {
   }
 
   drain(): void {}
-  reconsider(): void {}
+  onSnapshotChanged(): void {}
 
   endIdle(): number {
     return Number.POSITIVE_INFINITY;
@@ -74,11 +74,11 @@ export class LateReset extends Guarded implements OpenConnection, Due {
 
   cut(): void {
     this.#stream.reset();
-    this.#over();
+    this.#finish();
   }
 
-  #over(): void {
+  #finish(): void {
     this.#deadline.cancel();
-    this.context.dismiss(this);
+    this.context.unregister(this);
   }
 }

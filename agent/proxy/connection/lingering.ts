@@ -2,14 +2,14 @@
 // in would reset the connection and could take our last answer from a client that has not read it (RFC 9112 9.6).
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { Guarded } from "./error-boundary.ts";
+import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 const NO_BYTES = new Uint8Array(0);
 
-export class Lingering extends Guarded implements OpenConnection, Due {
-  openAt = -1;
+export class Lingering extends ErrorBoundary implements OpenConnection, Due {
+  openIndex = -1;
   readonly #stream: Stream;
   readonly #deadline: Deadline;
 
@@ -28,13 +28,13 @@ export class Lingering extends Guarded implements OpenConnection, Due {
     this.#rest = rest;
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.#deadline.set(context.nowMs() + context.config.lingerMs);
-    context.heard(predecessor);
+    context.markActive(predecessor);
     context.open.replace(predecessor, this);
     stream.handler = this;
-    this.#sayRest();
+    this.#sendRest();
   }
 
-  #sayRest(): void {
+  #sendRest(): void {
     const { length } = this.#rest;
     if (length > 0) this.#rest = this.#rest.subarray(this.#stream.write(this.#rest, 0, length));
     if (this.#rest.length === 0) this.#stream.endWrite();
@@ -43,7 +43,7 @@ export class Lingering extends Guarded implements OpenConnection, Due {
   /** Nobody reads it any more. */
   protected override received(): void {}
   protected override writable(): void {
-    this.#sayRest();
+    this.#sendRest();
   }
 
   protected override ended(): void {
@@ -51,7 +51,7 @@ export class Lingering extends Guarded implements OpenConnection, Due {
   }
 
   protected override closed(_stream: Stream, _reason: CloseReason): void {
-    this.#over();
+    this.#finish();
   }
 
   protected override abandon(): void {
@@ -62,12 +62,12 @@ export class Lingering extends Guarded implements OpenConnection, Due {
     try {
       this.#close();
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
 
   drain(): void {}
-  reconsider(): void {}
+  onSnapshotChanged(): void {}
 
   endIdle(): number {
     return Number.POSITIVE_INFINITY;
@@ -75,16 +75,16 @@ export class Lingering extends Guarded implements OpenConnection, Due {
 
   cut(): void {
     this.#stream.reset();
-    this.#over();
+    this.#finish();
   }
 
   #close(): void {
     this.#stream.close();
-    this.#over();
+    this.#finish();
   }
 
-  #over(): void {
+  #finish(): void {
     this.#deadline.cancel();
-    this.context.dismiss(this);
+    this.context.unregister(this);
   }
 }

@@ -1,7 +1,7 @@
 import { estimateShallowMemoryUsageOf } from "bun:jsc";
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { answering, app, ask, ok } from "../../../test/support/http/http-conversation.ts";
+import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture } from "../../../test/support/mesh/mesh-fixture.ts";
 import { Deadline, TimerWheel } from "../../base/timer-wheel.ts";
 import { type OpenConnection, OpenConnections } from "./open-connections.ts";
@@ -10,7 +10,7 @@ const IDLE_MS = 10_000;
 const CALLER = { key: "somebody", parent: undefined };
 
 class Quiet implements OpenConnection {
-  openAt = -1;
+  openIndex = -1;
   endedMs: number | undefined;
   activeMs = 0;
   readonly open: OpenConnections;
@@ -20,7 +20,7 @@ class Quiet implements OpenConnection {
   }
   drain(): void {}
   cut(): void {}
-  reconsider(): void {}
+  onSnapshotChanged(): void {}
   endIdle(nowMs: number): number {
     const dueMs = this.activeMs + IDLE_MS;
     if (dueMs > nowMs) return dueMs;
@@ -73,13 +73,13 @@ test("an idle HTTP connection is one small object, without a deadline of its own
   const mesh = new MeshFixture();
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
-  for (let i = 0; i < 5; i++) expect(ask(mesh)).toBe(ok());
+  for (let i = 0; i < 5; i++) expect(sendRequest(mesh)).toBe(ok());
   const open = mesh.client.plane.context.open.all();
   expect(open).toHaveLength(5);
   for (const connection of open) {
     expect(estimateShallowMemoryUsageOf(connection)).toBeLessThanOrEqual(112);
-    expect(Object.values(connection)).toEqual([mesh.client.plane.context, connection.openAt]);
+    expect(Object.values(connection)).toEqual([mesh.client.plane.context, connection.openIndex]);
   }
 });

@@ -18,12 +18,12 @@ export interface MovableConnection {
 /** An open downstream connection, as far as the data plane cares. */
 export interface OpenConnection {
   /** Where OpenConnections keeps it; -1: it does not. */
-  openAt: number;
+  openIndex: number;
   readonly movable?: MovableConnection;
   /** Ends now when idle, otherwise with what is under way. `isLastCall` false: one that never asked for anything stays, for its request
    *  may be on the way, and no client expects to repeat that; and so does one that another agent was asked to end (Stream.isRetiring),
    *  which alone knows whether a request is on its way. */
-  drain(isLastCall: boolean): void;
+  drain(isFinal: boolean): void;
   /** After drain(): a client that ignores the request to leave can open no further stream. */
   refuseNewStreams?(): void;
   /** Ends now. */
@@ -31,7 +31,7 @@ export interface OpenConnection {
   /** Leaves, if it is between two requests and another thread can go on with it: Stream.release(). */
   release?(mayGo: (fd: number) => boolean): boolean;
   /** A snapshot replaced the one it began with: may it stay? */
-  reconsider(): void;
+  onSnapshotChanged(): void;
   /** Some host went down or came back: what waits for one that is down looks for another. */
   hostsChanged?(): void;
   /** Ends if it was idle for too long; otherwise says when it will have been. Infinity: it has a deadline of its own. */
@@ -46,7 +46,7 @@ export class OpenConnections {
   /** Whose each is, in the same order. */
   readonly #callers: Share[] = [];
   readonly #idleTimeoutMs: number;
-  readonly #look: Deadline;
+  readonly #idleScan: Deadline;
   readonly #now: () => number;
 
   constructor(
@@ -55,7 +55,7 @@ export class OpenConnections {
   ) {
     this.#idleTimeoutMs = config.idleTimeoutMs;
     this.#now = deps.now;
-    this.#look = deps.deadline(() => this.#endIdle());
+    this.#idleScan = deps.deadline(() => this.#endIdle());
   }
 
   get size(): number {
@@ -63,25 +63,25 @@ export class OpenConnections {
   }
 
   add(connection: OpenConnection, caller: Share): void {
-    connection.openAt = this.#connections.length;
+    connection.openIndex = this.#connections.length;
     this.#connections.push(connection);
     this.#callers.push(caller);
-    if (this.#look.slot < 0) this.#look.set(this.#now() + this.#idleTimeoutMs);
+    if (this.#idleScan.slot < 0) this.#idleScan.set(this.#now() + this.#idleTimeoutMs);
   }
 
   /** Undefined: it is not here. */
-  callerOf({ openAt }: OpenConnection): Share | undefined {
-    return openAt < 0 ? undefined : this.#callers[openAt];
+  callerOf({ openIndex }: OpenConnection): Share | undefined {
+    return openIndex < 0 ? undefined : this.#callers[openIndex];
   }
 
   /** It counts for another caller from now on. */
-  give({ openAt }: OpenConnection, caller: Share): void {
-    if (openAt >= 0) this.#callers[openAt] = caller;
+  setCaller({ openIndex }: OpenConnection, caller: Share): void {
+    if (openIndex >= 0) this.#callers[openIndex] = caller;
   }
 
   /** Returns its caller; undefined: it was not here. */
   delete(connection: OpenConnection): Share | undefined {
-    const at = connection.openAt;
+    const at = connection.openIndex;
     const caller = this.callerOf(connection);
     if (caller === undefined) return undefined;
     const last = this.#connections.pop() ?? connection;
@@ -89,17 +89,17 @@ export class OpenConnections {
     if (last !== connection) {
       this.#connections[at] = last;
       this.#callers[at] = lastCaller;
-      last.openAt = at;
+      last.openIndex = at;
     }
-    connection.openAt = -1;
+    connection.openIndex = -1;
     return caller;
   }
 
   /** The same connection in another stage of its life. */
   replace(connection: OpenConnection, by: OpenConnection): void {
-    by.openAt = connection.openAt;
-    connection.openAt = -1;
-    if (by.openAt >= 0) this.#connections[by.openAt] = by;
+    by.openIndex = connection.openIndex;
+    connection.openIndex = -1;
+    if (by.openIndex >= 0) this.#connections[by.openIndex] = by;
   }
 
   /** As they are now: they may come and go meanwhile. */
@@ -117,6 +117,6 @@ export class OpenConnections {
     }
     if (this.#connections.length === 0) return;
     const soonestMs = nowMs + this.#idleTimeoutMs * LATENESS;
-    this.#look.set(Math.max(soonestMs, Math.min(nextMs, nowMs + this.#idleTimeoutMs)));
+    this.#idleScan.set(Math.max(soonestMs, Math.min(nextMs, nowMs + this.#idleTimeoutMs)));
   }
 }

@@ -12,17 +12,17 @@ export class PostTunnel implements Stream, StreamHandler {
   handler: StreamHandler;
   readonly mesh = undefined;
   readonly #stream: Stream;
-  readonly #answer = new BodyReader();
+  readonly #response = new BodyReader();
   /** Taken by write(), and not by the stream. */
   #unsent: Uint8Array = NOTHING;
   #isClosing = false;
-  #hasToldEnd = false;
+  #hasReportedEnd = false;
 
   /** `stream`: all of the request's head was sent, and the answer's read, which is `framing`. */
   constructor(stream: Stream, framing: Framing, handler: StreamHandler) {
     this.#stream = stream;
     this.handler = handler;
-    this.#answer.begin(framing);
+    this.#response.begin(framing);
     stream.handler = this;
   }
 
@@ -79,27 +79,27 @@ export class PostTunnel implements Stream, StreamHandler {
   }
 
   onData(_: Stream, bytes: Uint8Array, start: number, end: number): void {
-    const answer = this.#answer;
-    for (let at = start; at < end && !answer.isDone && !this.#isClosing; ) {
-      at = answer.nextContent(bytes, at, end);
+    const response = this.#response;
+    for (let at = start; at < end && !response.isDone && !this.#isClosing; ) {
+      at = response.nextContent(bytes, at, end);
       if (at < 0) {
         this.#fail();
         return;
       }
-      const { contentStart, contentEnd } = answer;
+      const { contentStart, contentEnd } = response;
       if (contentStart < contentEnd) this.handler.onData(this, bytes, contentStart, contentEnd);
     }
-    if (answer.isDone) this.#tellEnd();
+    if (response.isDone) this.#reportEnd();
   }
 
-  #tellEnd(): void {
-    if (this.#hasToldEnd || this.#isClosing) return;
-    this.#hasToldEnd = true;
+  #reportEnd(): void {
+    if (this.#hasReportedEnd || this.#isClosing) return;
+    this.#hasReportedEnd = true;
     this.handler.onEnd(this);
   }
 
   onEnd(): void {
-    if (this.#answer.end()) this.#tellEnd();
+    if (this.#response.end()) this.#reportEnd();
     else this.#fail();
   }
 

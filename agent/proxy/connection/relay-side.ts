@@ -8,8 +8,8 @@ import {
   movableOf,
   NO_BYTES,
 } from "../../base/net/relay-state.ts";
-import { Outbox } from "../buffers/send-buffer.ts";
-import { Guarded } from "./error-boundary.ts";
+import { SendBuffer } from "../buffers/send-buffer.ts";
+import { ErrorBoundary } from "./error-boundary.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 /** The relay as its sides see it. */
@@ -17,7 +17,7 @@ export interface SideEvents {
   readonly canMove: boolean;
   otherThan(side: RelaySide): RelaySide;
   upstreamOpened(side: RelaySide): void;
-  carry(from: RelaySide, bytes: Uint8Array, start: number, end: number): void;
+  forward(from: RelaySide, bytes: Uint8Array, start: number, end: number): void;
   flush(side: RelaySide): void;
   passEnd(from: RelaySide): void;
   sideClosed(side: RelaySide, reason: CloseReason): void;
@@ -25,8 +25,8 @@ export interface SideEvents {
   cut(): void;
 }
 
-export class RelaySide extends Guarded implements LinkOwner {
-  readonly outbox: Outbox;
+export class RelaySide extends ErrorBoundary implements LinkOwner {
+  readonly sendBuffer: SendBuffer;
   readonly #relay: SideEvents;
   stream: Stream | undefined;
   isConnected = false;
@@ -42,7 +42,7 @@ export class RelaySide extends Guarded implements LinkOwner {
   constructor(relay: SideEvents, context: ThreadContext) {
     super(context);
     this.#relay = relay;
-    this.outbox = new Outbox(context.buffers);
+    this.sendBuffer = new SendBuffer(context.buffers);
   }
 
   take(stream: Stream): void {
@@ -54,7 +54,7 @@ export class RelaySide extends Guarded implements LinkOwner {
     this.stream = stream;
     this.isConnected = true;
     stream.resetIfAbandoned?.();
-    if (this.isLink) (stream as MovableStream).owner = this;
+    if (this.isResumable) (stream as MovableStream).owner = this;
   }
 
   pause(): void {
@@ -75,7 +75,7 @@ export class RelaySide extends Guarded implements LinkOwner {
     const stream = this.isConnected ? movableOf(this.stream) : undefined;
     return stream?.canMove === true ? stream : undefined;
   }
-  get isLink(): boolean {
+  get isResumable(): boolean {
     return movableOf(this.stream)?.mesh !== undefined;
   }
 
@@ -83,7 +83,7 @@ export class RelaySide extends Guarded implements LinkOwner {
     return this.#relay.canMove;
   }
   park(): void {
-    this.guarded(() => this.#relay.park());
+    this.runProtected(() => this.#relay.park());
   }
   freeze(): void {
     const other = this.#relay.otherThan(this);
@@ -98,14 +98,19 @@ export class RelaySide extends Guarded implements LinkOwner {
 
   moveOut(stream: MovableStream): MovedSide {
     const { end, unsent, unread } = stream.moveOut();
-    return { end, unsent: concat([unsent, this.outbox.unsent]), unread, sentBytes: this.sentBytes };
+    return {
+      end,
+      unsent: concat([unsent, this.sendBuffer.unsent]),
+      unread,
+      sentBytes: this.sentBytes,
+    };
   }
 
   /** See MovableStream.describeKept(). */
   describeKept(): MovedSide | "later" | "never" {
-    const end = this.movable?.describeKept() ?? "never";
+    const end = this.movable?.checkpoint() ?? "never";
     if (typeof end === "string") return end;
-    if (this.outbox.unsentBytes > 0) return "later";
+    if (this.sendBuffer.unsentBytes > 0) return "later";
     return { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: this.sentBytes };
   }
 
@@ -115,7 +120,7 @@ export class RelaySide extends Guarded implements LinkOwner {
     const unread = other.end.is === "socket" ? other.unread : NO_BYTES;
     const unsent = concat([own.unsent, unread]);
     this.sentBytes = own.sentBytes + unread.length;
-    if (unsent.length > 0 && !this.outbox.send(this.stream, unsent, 0, unsent.length))
+    if (unsent.length > 0 && !this.sendBuffer.send(this.stream, unsent, 0, unsent.length))
       this.#relay.otherThan(this).pause();
   }
 
@@ -126,7 +131,7 @@ export class RelaySide extends Guarded implements LinkOwner {
     this.#relay.upstreamOpened(this);
   }
   protected override received(_s: Stream, bytes: Uint8Array, start: number, end: number): void {
-    this.#relay.carry(this, bytes, start, end);
+    this.#relay.forward(this, bytes, start, end);
   }
   protected override writable(): void {
     this.#relay.flush(this);

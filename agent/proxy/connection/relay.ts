@@ -1,17 +1,22 @@
 // Carries bytes between two streams without looking at them: opaque TCP, and what an Upgrade became. Each direction holds at most
 // what one event brought; its source is paused until that is gone. The end of one direction is passed on, and the other stays open.
 
-import { type CloseReason, type DialTarget, elsewhereOf, type Stream } from "../../base/net/net.ts";
+import {
+  type CloseReason,
+  type DialTarget,
+  fallbackTargetOf,
+  type Stream,
+} from "../../base/net/net.ts";
 import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
 import type { MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
-import type { FirstWord } from "./server-first.ts";
+import type { OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
-import { dialGreeting, type Greets } from "./upstream-preamble.ts";
+import { dialWithPreamble, type PreambleBytes } from "./upstream-preamble.ts";
 
-export interface ConnectionLife {
+export interface ConnectionTimeouts {
   /** Without a byte; 0: as long as it likes. */
   readonly tcpIdleTimeoutMs?: number | undefined;
   readonly maxConnectionMs?: number | undefined;
@@ -28,43 +33,43 @@ export interface RelayHooks {
   connectFailed?(code: string): DialTarget | undefined;
   connected?(): void;
   /** Bytes taken from downstream, and bytes meant for it: as they come, so that a long life shows in the metrics. */
-  moved?(receivedBytes: number, sentBytes: number): void;
+  onBytes?(receivedBytes: number, sentBytes: number): void;
   /** Once: whose the first byte was. */
-  spoke?: FirstWord | undefined;
+  onFirstByte?: OnFirstByte | undefined;
   /** The dial under way goes to a host that is down. */
-  isHopeless?(): boolean;
+  isTargetDown?(): boolean;
   /** Nothing more comes from upstream, though its connection looks alive. */
   isLost?(): boolean;
   /** A snapshot replaced the one it began with; false: it must go. */
-  mayStay?(): boolean;
+  reauthorize?(): boolean;
   /** Bytes that endpoints receive before those of the client. */
-  readonly greets?: Greets | undefined;
+  readonly preamble?: PreambleBytes | undefined;
   /** Of the way it takes. Absent: the agent's idle timeout, and no bound. */
-  readonly life?: ConnectionLife;
+  readonly timeouts?: ConnectionTimeouts;
 }
 
 /** A relay that comes from another thread or process, with its two streams. */
-export interface Restored {
+export interface RestoredRelay {
   readonly moved: MovedRelay;
   readonly down: Stream;
   readonly up: Stream;
 }
 
 /** What an access record tells of a relay. */
-export type Carried = Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
+export type RelayStats = Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
   readonly hasMoved?: boolean;
   readonly localEnd?: string | undefined;
 };
 
 /** Of a parked relay that does not go on. */
-export const carriedBy = ({ down, up }: MovedRelay): Carried => ({
+export const relayStatsOf = ({ down, up }: MovedRelay): RelayStats => ({
   flags: "-",
   receivedBytes: up.sentBytes,
   sentBytes: down.sentBytes,
 });
 
 export class Relay implements OpenConnection, MovableConnection, SideEvents {
-  openAt = -1;
+  openIndex = -1;
   readonly #context: ThreadContext;
   readonly #hooks: RelayHooks;
   readonly #down: RelaySide;
@@ -75,8 +80,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   #connectDueMs = Number.POSITIVE_INFINITY;
   #connectTimeoutMs = 0;
   #dialled: DialTarget | undefined;
-  #isOver = false;
-  #hasSpoken = false;
+  #isDone = false;
+  #hasData = false;
   /** It is over here, and goes on elsewhere. */
   hasMoved = false;
   /** How it ended, as an Envoy response flag. */
@@ -94,19 +99,22 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#activeMs = context.nowMs();
     this.#deadline = context.deadline(() => this.#runDeadline());
     this.#startMs = this.#activeMs;
-    this.#deadline.set(Math.min(this.#idleDueMs, this.#overDueMs));
+    this.#deadline.set(Math.min(this.#idleDueMs, this.#maxDurationDueMs));
     context.admit(this);
     this.#down.take(downstream);
     context.moves?.opened();
   }
 
-  get #overDueMs(): number {
-    return dueAfter(this.#startMs, this.#hooks.life?.maxConnectionMs ?? 0);
+  get #maxDurationDueMs(): number {
+    return dueAfter(this.#startMs, this.#hooks.timeouts?.maxConnectionMs ?? 0);
   }
 
   get #idleDueMs(): number {
     const { config } = this.#context;
-    return dueAfter(this.#activeMs, this.#hooks.life?.tcpIdleTimeoutMs ?? config.tcpIdleTimeoutMs);
+    return dueAfter(
+      this.#activeMs,
+      this.#hooks.timeouts?.tcpIdleTimeoutMs ?? config.tcpIdleTimeoutMs,
+    );
   }
 
   /** Bytes from downstream, and bytes to it. */
@@ -123,7 +131,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#connectDueMs = this.#context.nowMs() + connectTimeoutMs;
     if (this.#connectDueMs < this.#deadline.atMs) this.#deadline.set(this.#connectDueMs);
     const { network } = this.#context.deps;
-    this.#up.stream = dialGreeting(network, target, this.#hooks.greets, this.#up);
+    this.#up.stream = dialWithPreamble(network, target, this.#hooks.preamble, this.#up);
   }
 
   /** An upstream that is connected already. */
@@ -132,13 +140,13 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   /** Continues where the record ends. */
-  restore({ moved, up }: Restored): void {
+  restore({ moved, up }: RestoredRelay): void {
     const nowMs = this.#context.nowMs();
     this.#startMs = nowMs - moved.ageMs;
     this.#activeMs = nowMs - moved.idleMs;
-    this.#deadline.set(Math.min(this.#idleDueMs, this.#overDueMs));
-    this.#hasSpoken = moved.down.sentBytes + moved.up.sentBytes > 0;
-    if (this.#hasSpoken) this.#context.heard(this);
+    this.#deadline.set(Math.min(this.#idleDueMs, this.#maxDurationDueMs));
+    this.#hasData = moved.down.sentBytes + moved.up.sentBytes > 0;
+    if (this.#hasData) this.#context.markActive(this);
     this.#up.take(up);
     this.#down.restore(moved.down, moved.up);
     this.#up.restore(moved.up, moved.down);
@@ -155,7 +163,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   /** Two links cannot move together: the peer of the second may decline when the first has paused. */
   get canMove(): boolean {
     const [down, up] = [this.#down, this.#up];
-    if (this.#isOver || this.#hooks.facts === undefined || (down.isLink && up.isLink)) return false;
+    if (this.#isDone || this.#hooks.facts === undefined || (down.isResumable && up.isResumable))
+      return false;
     if (this.#context.moves?.isStranded !== false) return false;
     return down.movable !== undefined && up.movable !== undefined;
   }
@@ -175,7 +184,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const moved = this.#record(this.#down.moveOut(down), this.#up.moveOut(up));
     const slots = shares.slotsOf(open.callerOf(this)).concat(this.#hooks.limitSlot ?? []);
     this.hasMoved = true;
-    this.#over();
+    this.#finish();
     moves.park({ ...moved, slots });
   }
 
@@ -187,8 +196,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   markKept(): void {
-    this.#down.movable?.markKept();
-    this.#up.movable?.markKept();
+    this.#down.movable?.markCheckpointed();
+    this.#up.movable?.markCheckpointed();
   }
 
   #record(down: MovedSide, up: MovedSide): MovedRelay {
@@ -201,18 +210,18 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   sendUp(bytes: Uint8Array, start: number, end: number): void {
-    if (end > start) this.carry(this.#down, bytes, start, end);
+    if (end > start) this.forward(this.#down, bytes, start, end);
   }
 
   sendDown(bytes: Uint8Array, start: number, end: number): void {
-    if (end > start) this.carry(this.#up, bytes, start, end);
+    if (end > start) this.forward(this.#up, bytes, start, end);
   }
 
   /** Downstream has got so many bytes past the relay. */
   notePreface(bytes: number): void {
     this.#down.sentBytes += bytes;
-    this.#hasSpoken = true;
-    this.#context.heard(this);
+    this.#hasData = true;
+    this.#context.markActive(this);
   }
 
   downstreamEnded(): void {
@@ -221,33 +230,33 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   upstreamOpened(side: RelaySide): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#connectDueMs = Number.POSITIVE_INFINITY;
-    if (this.#context.deps.accessLog.readsLocalEnds) this.localEnd = side.stream?.localEnd;
+    if (this.#context.deps.accessLog.readsLocalAddresses) this.localEnd = side.stream?.localEnd;
     this.#hooks.connected?.();
     this.flush(side);
   }
 
-  carry(from: RelaySide, bytes: Uint8Array, start: number, end: number): void {
-    if (this.#isOver) return;
+  forward(from: RelaySide, bytes: Uint8Array, start: number, end: number): void {
+    if (this.#isDone) return;
     this.#activeMs = this.#context.nowMs();
     const to = from === this.#down ? this.#up : this.#down;
-    if (!this.#hasSpoken) {
-      this.#hasSpoken = true;
-      this.#context.heard(this);
-      this.#hooks.spoke?.(from === this.#down ? "client" : "server");
+    if (!this.#hasData) {
+      this.#hasData = true;
+      this.#context.markActive(this);
+      this.#hooks.onFirstByte?.(from === this.#down ? "client" : "server");
     }
     to.sentBytes += end - start;
-    if (to === this.#up) this.#hooks.moved?.(end - start, 0);
-    else this.#hooks.moved?.(0, end - start);
+    if (to === this.#up) this.#hooks.onBytes?.(end - start, 0);
+    else this.#hooks.onBytes?.(0, end - start);
     const stream = to.isConnected ? to.stream : undefined;
-    if (!to.outbox.send(stream, bytes, start, end)) from.pause();
+    if (!to.sendBuffer.send(stream, bytes, start, end)) from.pause();
   }
 
   flush(side: RelaySide): void {
-    if (this.#isOver || side.stream === undefined || !side.isConnected) return;
-    if (side.outbox.unsentBytes > 0) this.#activeMs = this.#context.nowMs();
-    if (!side.outbox.flush(side.stream)) return;
+    if (this.#isDone || side.stream === undefined || !side.isConnected) return;
+    if (side.sendBuffer.unsentBytes > 0) this.#activeMs = this.#context.nowMs();
+    if (!side.sendBuffer.flush(side.stream)) return;
     const from = side === this.#down ? this.#up : this.#down;
     if (from.hasEnded) this.passEnd(from);
     else from.resume();
@@ -255,26 +264,26 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   passEnd(from: RelaySide): void {
     const to = from === this.#down ? this.#up : this.#down;
-    if (this.#isOver || to.isEnding || !to.isConnected || to.outbox.unsentBytes > 0) return;
+    if (this.#isDone || to.isEnding || !to.isConnected || to.sendBuffer.unsentBytes > 0) return;
     to.isEnding = true;
     to.stream?.endWrite();
     if (from.isEnding && to.hasEnded) this.#closeBoth();
   }
 
   sideClosed(side: RelaySide, reason: CloseReason): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     if (reason.is === "connect_failed") this.#connectFailed(reason.code);
     else if (reason.is === "ended") {
       const other = side === this.#down ? this.#up : this.#down;
       side.hasEnded = true;
       side.isConnected = false;
-      if (other.outbox.unsentBytes > 0 || !other.isEnding) this.passEnd(side);
-      if (other.outbox.unsentBytes === 0) this.#closeBoth();
+      if (other.sendBuffer.unsentBytes > 0 || !other.isEnding) this.passEnd(side);
+      if (other.sendBuffer.unsentBytes === 0) this.#closeBoth();
     } else this.cut();
   }
 
   #connectFailed(code: string): void {
-    const elsewhere = this.#dialled && elsewhereOf(this.#dialled, code);
+    const elsewhere = this.#dialled && fallbackTargetOf(this.#dialled, code);
     if (elsewhere !== undefined) {
       this.dial(elsewhere, this.#connectTimeoutMs);
       return;
@@ -294,36 +303,36 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (this.#connectDueMs <= nowMs) {
       this.#up.stream?.close();
       this.#connectFailed("ETIMEDOUT");
-    } else if (this.#idleDueMs <= nowMs || this.#overDueMs <= nowMs) {
-      this.flags = this.#overDueMs <= nowMs ? "DT" : "SI";
+    } else if (this.#idleDueMs <= nowMs || this.#maxDurationDueMs <= nowMs) {
+      this.flags = this.#maxDurationDueMs <= nowMs ? "DT" : "SI";
       this.cut();
     }
-    if (this.#isOver) return;
-    this.#deadline.set(Math.min(this.#connectDueMs, this.#idleDueMs, this.#overDueMs));
+    if (this.#isDone) return;
+    this.#deadline.set(Math.min(this.#connectDueMs, this.#idleDueMs, this.#maxDurationDueMs));
   }
 
   #closeBoth(): void {
     this.#down.stream?.close();
     this.#up.stream?.close();
-    this.#over();
+    this.#finish();
   }
 
   /** A dial to a host that is down need not wait for its timeout. */
   hostsChanged(): void {
     const isDialling = this.#connectDueMs < Number.POSITIVE_INFINITY && !this.#up.isConnected;
-    if (!this.#isOver && this.#hooks.isLost?.() === true) {
+    if (!this.#isDone && this.#hooks.isLost?.() === true) {
       this.flags = "UF";
       this.cut();
     }
-    if (this.#isOver || !isDialling || this.#hooks.isHopeless?.() !== true) return;
+    if (this.#isDone || !isDialling || this.#hooks.isTargetDown?.() !== true) return;
     this.#up.stream?.close();
     this.#connectFailed("host_down");
   }
 
   drain(): void {} // an opaque connection has no end we know of; the drain's deadline cuts it
 
-  reconsider(): void {
-    if (this.#hooks.mayStay?.() === false) this.cut();
+  onSnapshotChanged(): void {
+    if (this.#hooks.reauthorize?.() === false) this.cut();
   }
 
   endIdle(): number {
@@ -331,19 +340,19 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   }
 
   cut(): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#down.stream?.reset();
     this.#up.stream?.reset();
-    this.#over();
+    this.#finish();
   }
 
-  #over(): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
-    this.#down.outbox.clear();
-    this.#up.outbox.clear();
+  #finish(): void {
+    if (this.#isDone) return;
+    this.#isDone = true;
+    this.#down.sendBuffer.clear();
+    this.#up.sendBuffer.clear();
     this.#deadline.cancel();
-    this.#context.dismiss(this);
+    this.#context.unregister(this);
     this.#context.moves?.ended(this);
     this.#hooks.ended(this);
   }

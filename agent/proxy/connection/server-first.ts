@@ -4,16 +4,16 @@
 import { SERVER_FIRST_SLOT, SERVER_FIRST_SLOTS, type Slots } from "../../base/slots.ts";
 
 /** Who sent the first byte of a connection that is carried as it is. */
-export type FirstWord = (by: "client" | "server") => void;
+export type OnFirstByte = (by: "client" | "server") => void;
 
-export function isServerFirst(slots: Slots, place: string): boolean {
-  const mark = markOf(place);
+export function isServerFirst(slots: Slots, destinationKey: string): boolean {
+  const mark = markOf(destinationKey);
   return slots.read(slotOf(mark)) === mark;
 }
 
 /** What `place` is taken for when its next connection comes. Two that share a slot forget each other: each waits once more. */
-export function noteServerFirst(slots: Slots, place: string, isFirst: boolean): void {
-  const mark = markOf(place);
+export function noteServerFirst(slots: Slots, destinationKey: string, isFirst: boolean): void {
+  const mark = markOf(destinationKey);
   if (isFirst) slots.write(slotOf(mark), mark);
   else slots.exchange(slotOf(mark), mark, 0);
 }
@@ -21,8 +21,9 @@ export function noteServerFirst(slots: Slots, place: string, isFirst: boolean): 
 const slotOf = (mark: number): number => SERVER_FIRST_SLOT + ((mark >>> 0) % SERVER_FIRST_SLOTS);
 
 /** FNV-1a, 32 bits; never 0. */
-function markOf(place: string): number {
+function markOf(destinationKey: string): number {
   let hash = 0x811c9dc5;
-  for (let i = 0; i < place.length; i++) hash = Math.imul(hash ^ place.charCodeAt(i), 0x01000193);
+  for (let i = 0; i < destinationKey.length; i++)
+    hash = Math.imul(hash ^ destinationKey.charCodeAt(i), 0x01000193);
   return hash === 0 ? 1 : hash;
 }

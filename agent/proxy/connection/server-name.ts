@@ -4,10 +4,10 @@
 import type { Stream } from "../../base/net/net.ts";
 import { type ClientHello, readClientHello } from "../../protocol/client-hello.ts";
 import { FirstBytes } from "./first-bytes.ts";
-import { type FirstWord, isServerFirst, noteServerFirst } from "./server-first.ts";
+import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-export type Heard =
+export type SniResult =
   /** `serverName`: undefined when it names none. */
   | Extract<ClientHello, { is: "hello" }>
   /** Not TLS, or no ClientHello that a strict reader takes. */
@@ -15,64 +15,69 @@ export type Heard =
   /** Not whole in time. */
   | { readonly is: "hello_timeout" };
 
-export interface Listening {
+export interface SniOptions {
   /** Where it goes, as all that goes there says. */
-  readonly place: string;
+  readonly destinationKey: string;
   /** Something hangs on the name: worth helloTimeoutMs. Otherwise only detectTimeoutMs, and nothing where servers speak first. */
   readonly isNeeded: boolean;
 }
 
 /** Takes the stream over: sets its handler, or resets it. `spoke`, if given, wants to know who speaks first. */
-export type Hear = (heard: Heard, spoke?: FirstWord) => void;
+export type OnSni = (sni: SniResult, onFirstByte?: OnFirstByte) => void;
 
-const NOT_TLS: Heard = { is: "not_tls" };
-const TIMEOUT: Heard = { is: "hello_timeout" };
+const NOT_TLS: SniResult = { is: "not_tls" };
+const TIMEOUT: SniResult = { is: "hello_timeout" };
 
-export function hearServerName(
+export function readServerName(
   stream: Stream,
   context: ThreadContext,
-  listening: Listening,
-  hear: Hear,
+  options: SniOptions,
+  onSni: OnSni,
 ): void {
   const { slots } = context.deps;
-  const { place, isNeeded } = listening;
-  if (!isNeeded && isServerFirst(slots, place))
-    hear(TIMEOUT, (by) => noteServerFirst(slots, place, by === "server"));
-  else new Listener(stream, context, listening, hear);
+  const { destinationKey, isNeeded } = options;
+  if (!isNeeded && isServerFirst(slots, destinationKey))
+    onSni(TIMEOUT, (by) => noteServerFirst(slots, destinationKey, by === "server"));
+  else new SniReader(stream, context, options, onSni);
 }
 
-class Listener extends FirstBytes {
-  readonly #hear: Hear;
-  #heldBytes = 0;
+class SniReader extends FirstBytes {
+  readonly #onSni: OnSni;
+  #bufferedBytes = 0;
   /** Before so many are there, looking again is no use. */
   #wantedBytes = 0;
 
-  constructor(stream: Stream, context: ThreadContext, { place, isNeeded }: Listening, hear: Hear) {
+  constructor(
+    stream: Stream,
+    context: ThreadContext,
+    { destinationKey, isNeeded }: SniOptions,
+    onSni: OnSni,
+  ) {
     const { helloTimeoutMs, detectTimeoutMs } = context.config;
-    super(stream, context, place, isNeeded ? helloTimeoutMs : detectTimeoutMs);
-    this.#hear = hear;
+    super(stream, context, destinationKey, isNeeded ? helloTimeoutMs : detectTimeoutMs);
+    this.#onSni = onSni;
   }
 
-  protected override look(bytes: Uint8Array, start: number, end: number): void {
-    const { held } = this;
-    held.add(bytes, start, end);
-    this.#heldBytes += end - start;
-    if (this.#heldBytes < this.#wantedBytes) return;
-    const all = held.take();
-    const found = readClientHello(all, 0, this.#heldBytes);
-    held.add(all, 0, this.#heldBytes);
+  protected override inspect(bytes: Uint8Array, start: number, end: number): void {
+    const { buffered } = this;
+    buffered.add(bytes, start, end);
+    this.#bufferedBytes += end - start;
+    if (this.#bufferedBytes < this.#wantedBytes) return;
+    const all = buffered.take();
+    const found = readClientHello(all, 0, this.#bufferedBytes);
+    buffered.add(all, 0, this.#bufferedBytes);
     if (found.is === "need_more") this.#wantedBytes = found.bytes;
     else this.#decide(found.is === "hello" ? found : NOT_TLS);
   }
 
-  #decide(heard: Heard, wasSilent = false): void {
-    this.decide((spoke) => this.#hear(heard, spoke), wasSilent);
+  #decide(sni: SniResult, wasSilent = false): void {
+    this.decide((onFirstByte) => this.#onSni(sni, onFirstByte), wasSilent);
   }
 
-  protected override late(): void {
-    this.#decide(TIMEOUT, this.held.isEmpty);
+  protected override onTimeout(): void {
+    this.#decide(TIMEOUT, this.buffered.isEmpty);
   }
-  protected override cutShort(): void {
+  protected override onEarlyEnd(): void {
     this.#decide(NOT_TLS);
   }
 }

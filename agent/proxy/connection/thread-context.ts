@@ -11,10 +11,10 @@ import {
   RequestHead,
   ResponseHead,
 } from "../../protocol/http1/head.ts";
-import type { Links } from "../../protocol/mesh/tcp/resumable-streams.ts";
+import type { ResumableStreams } from "../../protocol/mesh/tcp/resumable-streams.ts";
 import { BufferPool } from "../buffers/buffer-pool.ts";
 import { CallerShares, type Share } from "./caller-shares.ts";
-import { clientOutside, describeCaller } from "./callers.ts";
+import { describeCaller, externalCallerIn } from "./callers.ts";
 import { type DataPlaneConfig, dueAfter, TAIL_BYTES_MAX } from "./config.ts";
 import type { DataPlaneDeps } from "./deps.ts";
 import {
@@ -22,7 +22,7 @@ import {
   type OpenConnection,
   OpenConnections,
 } from "./open-connections.ts";
-import { HostNames } from "./resolved-hosts.ts";
+import { ResolvedHosts } from "./resolved-hosts.ts";
 
 /** Fields that say who somebody is: whoever sends them, they are ours to set. */
 const FORGEABLE = ["x-forwarded-client-cert"];
@@ -31,7 +31,7 @@ const FORGEABLE = ["x-forwarded-client-cert"];
 const TAIL_FIELDS_MAX = 64;
 
 /** An object and no closure: each connection has one for as long as it lives. */
-class GuardedTask implements Due {
+class ProtectedTask implements Due {
   readonly #deps: Pick<DataPlaneDeps, "bug">;
   readonly #run: () => void;
 
@@ -51,7 +51,7 @@ class GuardedTask implements Due {
 
 /** What relays need in order to move (agent/proxy/handover/relay-mover.ts). */
 export interface RelayMoves {
-  readonly links: Links;
+  readonly links: ResumableStreams;
   /** This process has been replaced, and no other takes its relays. */
   readonly isStranded: boolean;
   opened(): void;
@@ -71,7 +71,7 @@ export class ThreadContext {
   readonly responseHead: ResponseHead;
   readonly open: OpenConnections;
   readonly shares: CallerShares;
-  readonly names: HostNames;
+  readonly names: ResolvedHosts;
   /** Undefined: relays stay with this thread. */
   moves: RelayMoves | undefined;
   /** Answers say `connection: close`, nothing is pooled any more. */
@@ -99,7 +99,7 @@ export class ThreadContext {
     this.requestHead = new RequestHead(headersMax + TAIL_FIELDS_MAX, FORGEABLE);
     this.responseHead = new ResponseHead(headersMax + TAIL_FIELDS_MAX);
     this.buffers = new BufferPool({ poisons: config.poisonsBuffers });
-    this.names = new HostNames((name) => deps.useName(name));
+    this.names = new ResolvedHosts((name) => deps.useName(name));
     this.open = new OpenConnections(config, {
       now: () => this.nowMs(),
       deadline: (run) => this.deadline(run),
@@ -108,22 +108,22 @@ export class ThreadContext {
       slots: deps.slots,
       hash: (text) => deps.buckets.hashOf(text),
       wallMs: () => deps.clock.wallMs(),
-      askOthers: () => deps.shedElsewhere(),
-      onDropped: (caller, held, isFirst) => {
+      requestShed: () => deps.shedElsewhere(),
+      onDropped: (caller, connections, isFirst) => {
         deps.metrics.counter("ironmesh_connections_dropped_total", { reason: "silent" }).add();
-        if (isFirst) this.#warn(caller, held, "dropping the oldest silent connections of");
+        if (isFirst) this.#warn(caller, connections, "dropping the oldest silent connections of");
       },
-      onRefused: (caller, held, isFirst) => {
-        if (isFirst) this.#warn(caller, held, "refusing new connections of");
+      onRefused: (caller, connections, isFirst) => {
+        if (isFirst) this.#warn(caller, connections, "refusing new connections of");
       },
     });
   }
 
-  #warn(share: Share, held: number, consequence: string): void {
+  #warn(share: Share, connections: number, consequence: string): void {
     const caller = describeCaller(share);
     this.deps.log.warn(`connection limit reached: ${consequence} ${caller}`, {
       caller,
-      connections: held,
+      connections,
       limit: this.config.connectionsMax,
       next: "see docs/operations/troubleshooting.md: connection limit reached",
     });
@@ -140,11 +140,11 @@ export class ThreadContext {
 
   /** A deadline, not set; a bug in what it runs is caught at this root. */
   deadline(run: () => void): Deadline {
-    return new Deadline(this.deps.wheel, new GuardedTask(this.deps, run));
+    return new Deadline(this.deps.wheel, new ProtectedTask(this.deps, run));
   }
 
   /** How long a request may be silent that last was not at `activeMs`. */
-  silentUntil(activeMs: number): number {
+  streamIdleDeadline(activeMs: number): number {
     return dueAfter(activeMs, this.config.streamIdleTimeoutMs);
   }
 
@@ -154,7 +154,7 @@ export class ThreadContext {
   }
 
   /** Counts one more connection of `caller`, for the next admit(). False: its caller has no room left. */
-  claimRoom(caller: Share): boolean {
+  claimCapacity(caller: Share): boolean {
     this.dropClaim(); // one that a bug left behind
     if (!this.shares.enter(caller)) return false;
     this.#claim = caller;
@@ -174,31 +174,31 @@ export class ThreadContext {
     assert(caller !== undefined, "a connection begins that nobody counted");
     this.#claim = undefined;
     this.open.add(connection, caller);
-    if (isSilent) this.shares.fellSilent(caller, connection);
+    if (isSilent) this.shares.markSilent(caller, connection);
   }
 
   /** Its first request head is whole, or the first byte was relayed. */
-  heard(connection: OpenConnection): void {
+  markActive(connection: OpenConnection): void {
     const caller = this.open.callerOf(connection);
-    if (caller !== undefined) this.shares.spoke(caller, connection);
+    if (caller !== undefined) this.shares.unmarkSilent(caller, connection);
   }
 
   /** Trusted proxies name the client of its newest request: the connection counts for that client, and not for the proxy.
    *  False: the client has no room left. */
   attribute(connection: OpenConnection, network: string): boolean {
     const before = this.open.callerOf(connection);
-    const client = clientOutside(this.shares, network);
+    const client = externalCallerIn(this.shares, network);
     if (before === undefined || before === client) return true;
     if (!this.shares.move(before, client)) return false;
-    this.open.give(connection, client);
+    this.open.setCaller(connection, client);
     return true;
   }
 
   /** `isFollowed`: its stream goes on as another connection, which admit() is called for next. */
-  dismiss(connection: OpenConnection, isFollowed = false): void {
+  unregister(connection: OpenConnection, isFollowed = false): void {
     const caller = this.open.delete(connection);
     if (caller === undefined) return;
-    this.shares.spoke(caller, connection);
+    this.shares.unmarkSilent(caller, connection);
     if (!isFollowed) this.shares.leave(caller);
     else {
       this.dropClaim();

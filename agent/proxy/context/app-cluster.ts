@@ -6,10 +6,10 @@ import type { Caller } from "../../policy/request-view.ts";
 import { Target } from "../upstream/http-upstream.ts";
 import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import { type Arrival, appClusterName, appTarget, type Inbound } from "./arrival.ts";
-import type { Plane } from "./proxy-context.ts";
+import type { ProxyContext } from "./proxy-context.ts";
 
 export function appCluster(
-  { apps, config }: Plane,
+  { apps, config }: ProxyContext,
   inbound: Inbound,
   arrival: Arrival,
   caller: Caller,
@@ -22,7 +22,8 @@ export function appCluster(
   const clusterName = appClusterName(port, inbound.workload);
   const speaks = pool?.speaks ?? port.speaks;
   // Requests are written in HTTP/1.1 whatever the app speaks.
-  const http = speaks === undefined ? target : { ...target, speaks, http2: pool?.http2 };
+  const http =
+    speaks === undefined ? target : { ...target, wireProtocol: speaks, http2: pool?.http2 };
   return apps.get(identity, `${clusterName} ${target.address} ${target.from}`, () => {
     const endpoint = {
       id: `${port.appAddress}:${port.appPort}`,

@@ -7,7 +7,7 @@ import { appTarget } from "./arrival.ts";
 const FIRST = "10.0.0.2";
 const OTHER = "fd00::2";
 
-function dialledFor(appAddress: string, asked: string, protocol: Protocol = "tcp") {
+function dialledFor(appAddress: string, original: string, protocol: Protocol = "tcp") {
   const { server, ...mesh } = new MeshFixture();
   expect(mesh.bugs).toEqual([]);
   const { workloads } = serverWith({ appAddress, protocol });
@@ -15,8 +15,10 @@ function dialledFor(appAddress: string, asked: string, protocol: Protocol = "tcp
   const port = workloads[0]?.ports[0];
   if (view === undefined || port === undefined) throw new Error("the fixture has no port");
   const at = { workload: 0, port, service: 0 };
-  const arrival = { is: "plain", address: asked, port: port.appPort } as const;
-  const { address, elsewhere = [] } = appTarget({ view, at }, arrival, { address: "10.0.0.1" });
+  const arrival = { is: "plain", address: original, port: port.appPort } as const;
+  const { address, fallbackAddresses: elsewhere = [] } = appTarget({ view, at }, arrival, {
+    address: "10.0.0.1",
+  });
   return [address, ...elsewhere];
 }
 

@@ -55,7 +55,7 @@ export interface Inbound {
   /** As policies ask for it. */
   readonly reached: ReachedPort;
   /** The caller's agent has read all that comes as HTTP, and let no program say who calls. */
-  readonly isReadBefore?: boolean;
+  readonly isSanitizedByPeer?: boolean;
   /** Of a gateway's client: an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
   /** That a gateway's client asked for, by the TLS that the agent ended. */
@@ -74,16 +74,22 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
     if (!isAt(view, at, arrival.address)) return undefined;
     if (arrival.as !== undefined && arrival.as !== workload.identity) return undefined;
   }
-  const reached = reachedPort(at.port, dialledBy(arrival), at.told);
-  const isReadBefore = arrival.is === "mesh" && arrival.alpn === ALPN_HTTP;
+  const reached = reachedPort(at.port, dialledAddress(arrival), at.namedService);
+  const isSanitizedByPeer = arrival.is === "mesh" && arrival.alpn === ALPN_HTTP;
   const { certificate, serverName } = (arrival.is === "plain" ? arrival.tls : undefined) ?? {};
-  return { view, at, workload, reached, isReadBefore, certificate, serverName };
+  return { view, at, workload, reached, isSanitizedByPeer, certificate, serverName };
 }
 
 /** The same by another snapshot. Undefined: the connection could not begin like that any more. */
-export function inboundNow(view: MeshView, before: Inbound, arrival: Arrival): Inbound | undefined {
+export function refreshInbound(
+  view: MeshView,
+  before: Inbound,
+  arrival: Arrival,
+): Inbound | undefined {
   const now = inboundFor(view, arrival);
-  return now !== undefined && asksOf(now) === asksOf(before) ? now : undefined;
+  return now !== undefined && tlsRequirementsOf(now) === tlsRequirementsOf(before)
+    ? now
+    : undefined;
 }
 
 /** What finds an inbound port again after an upgrade. */
@@ -94,7 +100,7 @@ export interface InboundFacts {
 }
 
 /** Undefined: the port is gone, belongs to another identity, or wants TLS by now. */
-export function inboundAgain(
+export function restoreInbound(
   view: MeshView,
   { arrival, identity }: InboundFacts,
 ): Inbound | undefined {
@@ -103,11 +109,11 @@ export function inboundAgain(
 }
 
 /** Whether callers must speak TLS with the agent, and what their certificates must be. */
-const asksOf = ({ at }: Inbound): string | undefined =>
+const tlsRequirementsOf = ({ at }: Inbound): string | undefined =>
   at.port.endsTls && JSON.stringify(at.port.endsTls.clients ?? null);
 
 /** The address of this host that the caller dialled; undefined where that is not known. */
-export const dialledBy = (arrival: Arrival): string | undefined =>
+export const dialledAddress = (arrival: Arrival): string | undefined =>
   arrival.is === "mesh" ? arrival.at : arrival.address;
 
 /** Of a redirected connection the kernel vouches that its address is this host's; whoever names an address himself must name one that is. */
@@ -121,13 +127,13 @@ export function appTarget(
   arrival: Arrival,
   caller: Pick<Caller, "address">,
 ): PlainTarget & { readonly from: string } {
-  const { appAddress, appPort, isPublished, leadsTo } = at.port;
-  const asked = dialledBy(arrival) ?? appAddress;
-  if (leadsTo !== undefined && (leadsTo.for ?? asked) === asked) {
-    const { address = asked, port } = leadsTo;
+  const { appAddress, appPort, isPublished, defaultEndpoint: leadsTo } = at.port;
+  const requested = dialledAddress(arrival) ?? appAddress;
+  if (leadsTo !== undefined && (leadsTo.for ?? requested) === requested) {
+    const { address = requested, port } = leadsTo;
     return { is: "plain", address, port, from: caller.address };
   }
-  const dialled = isLinkLocal(asked) ? appAddress : asked;
+  const dialled = isLinkLocal(requested) ? appAddress : requested;
   // An app may listen on loopback alone, and is then declared so. Or on another address than the first, which names of the mesh lead to.
   const isMoved = arrival.is === "mesh" && appAddress !== view.snapshot.host.addresses[0];
   const isHidden = (isLoopback(appAddress) || isMoved) && !isLoopback(dialled);
@@ -141,7 +147,14 @@ export function appTarget(
   // An app that listens on IPv4 alone refuses callers by IPv6, who then try IPv4. Only names may lead from one to the other.
   const isNamed = !isIpv6Text(dialled) || dialled === view.snapshot.host.addresses[0];
   const elsewhere = isNamed ? [...others, ...ownNamesOf({ view, at })] : [];
-  const target = { is: "plain", address, port: appPort, from, isPublished, elsewhere } as const;
+  const target = {
+    is: "plain",
+    address,
+    port: appPort,
+    from,
+    isPublished,
+    fallbackAddresses: elsewhere,
+  } as const;
   return isNeighbour ? { ...target, isNeighbour } : target;
 }
 
@@ -160,12 +173,12 @@ const ownNamesOf = ({ view, at }: Pick<Inbound, "view" | "at">): readonly string
 
 /** The app's cluster, as logs call it. Another protocol is another cluster: its connections are no use to this one. */
 export const appClusterName = (
-  { appPort, appAddress, leadsTo, speaks }: InboundPort,
+  { appPort, appAddress, defaultEndpoint: leadsTo, speaks }: InboundPort,
   workload: Pick<LocalWorkload, "name" | "namespace">,
 ): string => {
-  const place =
+  const address =
     leadsTo === undefined ? appAddress : `${leadsTo.address ?? appAddress}:${leadsTo.port}`;
-  const name = `inbound|${appPort}|${place}|${workload.name}.${workload.namespace}`;
+  const name = `inbound|${appPort}|${address}|${workload.name}.${workload.namespace}`;
   return speaks === undefined ? name : `${name}|${speaks}`;
 };
 
@@ -179,7 +192,7 @@ export const destinationOf = (arrival: Arrival): OriginalDestination =>
 function calledService({ view, at }: Pick<Inbound, "view" | "at">): string | undefined {
   const [first, ...others] = at.port.services;
   const only = others.length === 0 ? first?.service : undefined;
-  return at.told ?? (only === undefined ? undefined : view.snapshot.services[only]?.host);
+  return at.namedService ?? (only === undefined ? undefined : view.snapshot.services[only]?.host);
 }
 
 /** What a decision says of whom it was about. */
@@ -205,7 +218,7 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
 });
 
 /** Plaintext where the policy wants mTLS. */
-export const arrivesUnproven = (caller: Caller, port: InboundPort): boolean =>
+export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
   caller.identity === undefined && port.mtls === "strict";
 
 /** The same for all that inboundTraffic() says the same of. */

@@ -8,45 +8,45 @@ import { isVirtual } from "../../policy/match/address-block.ts";
 import { isNameBelow } from "../../policy/match/hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";
-import { endpointsAt, type HostNames } from "../connection/resolved-hosts.ts";
-import { Greetings } from "../connection/upstream-preamble.ts";
+import { endpointsAt, type ResolvedHosts } from "../connection/resolved-hosts.ts";
+import { UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { HashKey } from "../upstream/hash-key.ts";
 import { Target } from "../upstream/http-upstream.ts";
 import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
-import { strangerAt } from "../upstream/pass-through.ts";
-import type { Asked, ClusterView } from "../upstream/view.ts";
+import { unknownEndpointAt } from "../upstream/pass-through.ts";
+import type { ClusterView, RequestVariant } from "../upstream/view.ts";
 
 interface Mesh {
   readonly snapshot: Snapshot;
   /** The declared port of this very host that the kernel would deliver to. */
-  ownPortAt(place: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
+  ownPortAt(destination: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
 }
 
 /** How all endpoints of a cluster are dialled. */
-interface Dialling {
+interface DialSettings {
   readonly connectTimeoutMs: number;
   /** Whose certificate agents are shown. */
   readonly identity: string;
   /** Those without an agent. */
-  readonly plain: Pick<PlainTarget, "speaks" | "http2" | "keepalive" | "tls">;
+  readonly plain: Pick<PlainTarget, "wireProtocol" | "http2" | "keepalive" | "tls">;
 }
 
 /** A cluster may be dialled at one of its endpoints alone, or for some requests. */
-type Part = Pick<ClusterView, "only" | "asked">;
+type Part = Pick<ClusterView, "only" | "variant">;
 
 export function clusterView(
   mesh: Mesh,
   cluster: Cluster,
   identity: string,
-  hostNames: HostNames,
+  hostNames: ResolvedHosts,
   part: Part = {},
 ): ClusterView {
   const { snapshot } = mesh;
   const { name, balancer, hashPlaces, warmup, outlier, limits, slots, greeting } = cluster;
   const { endsWithHost } = cluster;
-  const { only, asked } = part;
+  const { only, variant } = part;
   const service = snapshot.services[cluster.service];
-  const by = dialling(mesh, cluster, identity, asked);
+  const by = dialSettings(mesh, cluster, identity, variant);
   const { targets, names } = targetsOf(mesh, cluster, hostNames, by, part);
   const caller = snapshot.workloads.find((one) => one.identity === identity);
   const groups = groupsFor(
@@ -62,9 +62,9 @@ export function clusterView(
   const lookups = names.length === 0 ? undefined : { names, renew: () => remake({}) };
   return {
     ...{ name, service, balancer, hashKey, hashPlaces, outlier, limits, slots, targets, lookups },
-    ...{ only, asked, warmup, groups, endsWithHost, serverName: by.plain.tls?.serverName },
-    greetings: greeting && new Greetings(greeting, hostAddress),
-    differs: differsOf(cluster, (one) => remake({ asked: one })),
+    ...{ only, variant, warmup, groups, endsWithHost, serverName: by.plain.tls?.serverName },
+    greetings: greeting && new UpstreamPreamble(greeting, hostAddress),
+    differs: differsOf(cluster, (one) => remake({ variant: one })),
   };
 }
 
@@ -78,7 +78,7 @@ function instancesOf({ ports }: LocalWorkload, { services, clusters, endpoints }
 
 function differsOf(
   { tls, speaks, isOriginalDst, goesByName }: Cluster,
-  view: (asked: Asked) => ClusterView,
+  view: (variant: RequestVariant) => ClusterView,
 ): ClusterView["differs"] {
   const byHost = goesByName === true || (tls !== undefined && tls.serverName === undefined);
   const byProtocol = speaks === "client";
@@ -90,14 +90,18 @@ function differsOf(
 function targetsOf(
   mesh: Mesh,
   cluster: Cluster,
-  hostNames: HostNames,
-  by: Dialling,
-  { only, asked }: Part,
+  hostNames: ResolvedHosts,
+  by: DialSettings,
+  { only, variant }: Part,
 ): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
   const targets: Target[] = [];
   const names = new Set<string>();
   for (const index of cluster.endpoints) {
-    const endpoint = guarded(mesh, namedAs(mesh.snapshot.endpoints[index], asked?.host), cluster);
+    const endpoint = withLocalPolicy(
+      mesh,
+      namedAs(mesh.snapshot.endpoints[index], variant?.host),
+      cluster,
+    );
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
     if (only !== undefined) targets.push(targetOf({ ...endpoint, ...only }, by));
     else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
@@ -129,13 +133,13 @@ export function originalView(
   mesh: Mesh,
   cluster: Cluster,
   identity: string,
-  hostNames: HostNames,
+  hostNames: ResolvedHosts,
   original: OriginalDestination,
 ): ClusterView {
   const view = clusterView(mesh, cluster, identity, hostNames);
-  const only = strangerAt(original);
-  const at = (asked: Asked | undefined): ClusterView => {
-    const by = dialling(mesh, cluster, identity, asked);
+  const only = unknownEndpointAt(original);
+  const at = (variant: RequestVariant | undefined): ClusterView => {
+    const by = dialSettings(mesh, cluster, identity, variant);
     const { serverName } = by.plain.tls ?? {};
     const differs = differsOf(cluster, at);
     return {
@@ -150,23 +154,23 @@ export function originalView(
   return at(undefined);
 }
 
-function dialling(
+function dialSettings(
   { snapshot }: Mesh,
   { service, port, limits: { keepalive, connectTimeoutMs }, http2, speaks: wanted, tls }: Cluster,
   identity: string,
-  asked: Asked = {},
-): Dialling {
+  variant: RequestVariant = {},
+): DialSettings {
   const { host = "", ports } = snapshot.services[service] ?? {};
   const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.speaks;
-  const ofClient = asked.isHttp2 === true ? "http2" : undefined;
+  const ofClient = variant.isHttp2 === true ? "http2" : undefined;
   const speaks = wanted === "client" ? ofClient : (wanted ?? declared);
   // A wildcard is no name to ask for.
-  const serverName = tls?.serverName ?? asked.host ?? (host.startsWith("*") ? "" : host);
+  const serverName = tls?.serverName ?? variant.host ?? (host.startsWith("*") ? "" : host);
   return {
     identity,
     connectTimeoutMs,
     plain: {
-      ...(speaks === undefined ? {} : { speaks }),
+      ...(speaks === undefined ? {} : { wireProtocol: speaks }),
       ...(speaks === undefined || http2 === undefined ? {} : { http2 }),
       ...(keepalive === undefined ? {} : { keepalive }),
       ...(tls === undefined ? {} : { tls: { ...tls, serverName } }),
@@ -176,7 +180,7 @@ function dialling(
 
 /** Whatever resources say of plaintext (`tls: DISABLE`, a ServiceEntry with an address of this host), a workload here is called by its
  *  policies. One that is to be called by TLS of its own cannot be. */
-function guarded(
+function withLocalPolicy(
   mesh: Mesh,
   endpoint: Endpoint | undefined,
   { tls }: Cluster,
@@ -192,8 +196,8 @@ function guarded(
 function addLookedUp(
   targets: Target[],
   endpoint: Endpoint,
-  hostNames: HostNames,
-  by: Dialling,
+  hostNames: ResolvedHosts,
+  by: DialSettings,
 ): void {
   for (const found of endpointsAt(endpoint, hostNames.find(endpoint.address))) {
     // Of two names that lead to one address the first has it.
@@ -206,10 +210,10 @@ function addLookedUp(
 
 function targetOf(
   endpoint: Endpoint,
-  { identity, plain, connectTimeoutMs }: Dialling,
+  { identity, plain, connectTimeoutMs }: DialSettings,
   key = endpoint.id,
 ): Target {
-  const { speaks, http2: _terms, tls, ...opaque } = plain;
+  const { wireProtocol: speaks, http2: _terms, tls, ...opaque } = plain;
   const http = tls && { ...tls, alpn: speaks === "http2" ? "h2" : "http/1.1" };
   return new Target(
     endpoint,
@@ -236,7 +240,7 @@ function dialOf(
   { address, port, mesh, host }: Endpoint,
   identity: string,
   alpn: string,
-  plain: Dialling["plain"],
+  plain: DialSettings["plain"],
   connectTimeoutMs: number,
 ): DialTarget {
   if (mesh === undefined) return { is: "plain", address, port, ...plain };
@@ -252,6 +256,6 @@ function dialOf(
     ...(tunnelTo === undefined ? {} : { tunnelTo }),
     ...(gateways === undefined || host === undefined
       ? {}
-      : { far: { host, gateways, connectTimeoutMs } }),
+      : { crossNetwork: { host, gateways, connectTimeoutMs } }),
   };
 }

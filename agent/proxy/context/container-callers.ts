@@ -8,13 +8,13 @@ import type { MeshView } from "./mesh-view.ts";
 const WAIT_MS = 2_000;
 const WAITING_MAX = 1_024;
 /** Addresses of which no runtime knows, whose calls have waited once. */
-const STRANGERS_MAX = 4_096;
+const UNKNOWN_ADDRESSES_MAX = 4_096;
 
 export class ContainerCallers {
   readonly #timers: Timers;
   #isLive = true;
   readonly #names = new Map<string, string[]>();
-  readonly #strangers = new Set<string>();
+  readonly #unknownAddresses = new Set<string>();
   readonly #waiting = new Map<() => void, { readonly address: string; readonly timer: Timer }>();
 
   constructor(timers: Timers) {
@@ -22,20 +22,20 @@ export class ContainerCallers {
   }
 
   /** All that is known from now on. */
-  hear({ containers, isLive }: ContainerNames): void {
+  update({ containers, isLive }: ContainerNames): void {
     this.#isLive = isLive;
     this.#names.clear();
     for (const [name, address] of containers) {
-      this.#strangers.delete(address);
+      this.#unknownAddresses.delete(address);
       const names = this.#names.get(address);
       if (names === undefined) this.#names.set(address, [name]);
       else names.push(name);
     }
-    for (const [goOn, { address, timer }] of [...this.#waiting]) {
+    for (const [resume, { address, timer }] of [...this.#waiting]) {
       if (isLive && !this.#names.has(address)) continue;
       timer.cancel();
-      this.#waiting.delete(goOn);
-      goOn();
+      this.#waiting.delete(resume);
+      resume();
     }
   }
 
@@ -50,22 +50,22 @@ export class ContainerCallers {
       !view.tables.containers.hasNames ||
       !this.#isLive ||
       this.#names.has(address) ||
-      this.#strangers.has(address)
+      this.#unknownAddresses.has(address)
     );
   }
 
   /** Calls `goOn` when the container is known, or is not going to be. */
-  wait(address: string, goOn: () => void): void {
+  wait(address: string, resume: () => void): void {
     if (this.#waiting.size >= WAITING_MAX) {
-      goOn();
+      resume();
       return;
     }
     const timer = this.#timers.after(WAIT_MS, () => {
-      this.#waiting.delete(goOn);
-      if (this.#strangers.size >= STRANGERS_MAX) this.#strangers.clear();
-      this.#strangers.add(address);
-      goOn();
+      this.#waiting.delete(resume);
+      if (this.#unknownAddresses.size >= UNKNOWN_ADDRESSES_MAX) this.#unknownAddresses.clear();
+      this.#unknownAddresses.add(address);
+      resume();
     });
-    this.#waiting.set(goOn, { address, timer });
+    this.#waiting.set(resume, { address, timer });
   }
 }

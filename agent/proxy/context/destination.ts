@@ -11,7 +11,7 @@ import type { Target } from "../upstream/http-upstream.ts";
 import { type ClientView, type MeshView, partyOf } from "./mesh-view.ts";
 
 /** What the destination turned out to be. */
-export type Destined =
+export type ResolvedDestination =
   | { readonly is: "service"; readonly service: Service; readonly port: ServicePort }
   /** A known endpoint dialled by its address: no routes, its own cluster's limits. */
   | { readonly is: "endpoint"; readonly endpoint: number }
@@ -22,42 +22,42 @@ export type Destined =
 
 /** By virtual IP, by the address of an endpoint, or by an address around which a service is. `client`: as it sees the mesh; absent: as one
  *  does that sees all. */
-export function destinedFor(
+export function resolveDestination(
   view: MeshView,
   { address, port }: OriginalDestination,
   client?: ClientView,
-): Destined {
+): ResolvedDestination {
   const { tables } = view;
   const listener = client?.listenerAt({ address, port });
   if (listener !== undefined) return atListener(view, listener);
   const at = tables.serviceAt(address, port);
-  if (at !== undefined) return meant(view, at, client);
+  if (at !== undefined) return serviceInScope(view, at, client);
   const endpoint = tables.endpointAt(address, port) ?? ownEndpointAt(view, { address, port });
-  if (endpoint !== undefined && client !== undefined && isShut(client, { address, port }))
+  if (endpoint !== undefined && client !== undefined && isOutOfScope(client, { address, port }))
     return { is: "stranger" };
   if (endpoint !== undefined) return { is: "endpoint", endpoint };
-  const around = isVirtual(address) ? undefined : tables.serviceAround(address, port);
-  return around === undefined ? { is: "stranger" } : meant(view, around, client);
+  const around = isVirtual(address) ? undefined : tables.fallbackService(address, port);
+  return around === undefined ? { is: "stranger" } : serviceInScope(view, around, client);
 }
 
-type DestinedService = Extract<Destined, { readonly is: "service" }>;
+type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;
 
 /** Of a wildcard that was dialled by an address: the name below it that the client says, where that has rules of its own. */
-export function namedWithin(
+export function refineWildcard(
   { snapshot, tables }: MeshView,
-  destined: DestinedService,
+  destination: ResolvedService,
   by: "serviceByHost" | "serviceByServerName",
   name: string,
-): DestinedService {
-  if (!destined.service.host.startsWith("*")) return destined;
-  const at = tables[by](name, destined.port.port);
+): ResolvedService {
+  if (!destination.service.host.startsWith("*")) return destination;
+  const at = tables[by](name, destination.port.port);
   const service = snapshot.services[at?.service ?? -1];
   const port = service?.ports[at?.portIndex ?? -1];
-  const isWithin = snapshot.services[service?.within ?? -1] === destined.service;
-  return isWithin && service && port ? { is: "service", service, port } : destined;
+  const isWithin = snapshot.services[service?.within ?? -1] === destination.service;
+  return isWithin && service && port ? { is: "service", service, port } : destination;
 }
 
-function atListener({ snapshot }: MeshView, listener: EgressListener): Destined {
+function atListener({ snapshot }: MeshView, listener: EgressListener): ResolvedDestination {
   const { services, port, isHttp } = listener;
   if (isHttp && services.length > 1) return { is: "listener", listener };
   const [index = -1] = services;
@@ -72,11 +72,15 @@ function atListener({ snapshot }: MeshView, listener: EgressListener): Destined 
 }
 
 /** What a client does not see, it reaches without routes and rules, if it may reach what it does not know. */
-function meant({ snapshot }: MeshView, at: ServiceAt, client: ClientView | undefined): Destined {
+function serviceInScope(
+  { snapshot }: MeshView,
+  at: ServiceAt,
+  client: ClientView | undefined,
+): ResolvedDestination {
   const service = snapshot.services[at.service];
   const port = service?.ports[at.portIndex];
   if (service === undefined || port === undefined) return { is: "stranger" };
-  if (client?.isBlindTo(at) !== true) return { is: "service", service, port };
+  if (client?.isHidden(at) !== true) return { is: "service", service, port };
   const { bare, name } = port;
   if (bare === undefined || client.outboundPolicy === "registry_only") return { is: "stranger" };
   const tcpRoutes = [defaultTcpRoute(bare)];
@@ -85,12 +89,12 @@ function meant({ snapshot }: MeshView, at: ServiceAt, client: ClientView | undef
 }
 
 /** It may reach what it sees alone, and sees no service there. */
-function isShut(client: ClientView, { address, port }: OriginalDestination): boolean {
+function isOutOfScope(client: ClientView, { address, port }: OriginalDestination): boolean {
   if (client.outboundPolicy === "allow_any" || !client.isLimited) return false;
   const { snapshot, tables } = client.mesh;
   return tables.endpointsAt(address, port).every((endpoint) => {
     const cluster = snapshot.clusters[tables.clusterOfEndpoint(endpoint) ?? -1];
-    return cluster === undefined || client.isBlindTo(cluster);
+    return cluster === undefined || client.isHidden(cluster);
   });
 }
 
@@ -112,7 +116,7 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
     probe !== undefined || selector?.is === "cgroups" || selector?.is === "container";
   if (!mayBeUnready || ownEndpointAt(view, original) !== undefined) return false;
   // A service that has this address, such as a ServiceEntry's, keeps its calls: it has other endpoints.
-  const { is } = destinedFor(view, original, client);
+  const { is } = resolveDestination(view, original, client);
   return is === "stranger" || is === "endpoint";
 }
 
@@ -144,9 +148,9 @@ export function endpointPlan(
   return pinned && plainPlan("direct", cluster, { pinned });
 }
 
-export function serviceOf(view: MeshView, destined: Destined): Service | undefined {
-  if (destined.is === "service") return destined.service;
-  if (destined.is !== "endpoint") return undefined;
-  const cluster = view.snapshot.clusters[view.tables.clusterOfEndpoint(destined.endpoint) ?? -1];
+export function serviceOf(view: MeshView, destination: ResolvedDestination): Service | undefined {
+  if (destination.is === "service") return destination.service;
+  if (destination.is !== "endpoint") return undefined;
+  const cluster = view.snapshot.clusters[view.tables.clusterOfEndpoint(destination.endpoint) ?? -1];
   return cluster === undefined ? undefined : view.snapshot.services[cluster.service];
 }

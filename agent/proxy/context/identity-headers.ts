@@ -33,7 +33,10 @@ export function clientOf(inbound: Inbound, caller: Caller, head: RequestHead): s
 }
 
 /** The caller is the agent of a gateway, which writes into each request where it came from. */
-export function isGateway({ view, isReadBefore }: Inbound, { identity }: Caller): boolean {
+export function isGateway(
+  { view, isSanitizedByPeer: isReadBefore }: Inbound,
+  { identity }: Caller,
+): boolean {
   const { gatewayIdentities } = view.snapshot;
   if (gatewayIdentities === undefined || identity === undefined || isReadBefore !== true)
     return false;
@@ -44,7 +47,7 @@ export function isGateway({ view, isReadBefore }: Inbound, { identity }: Caller)
 const OTHER_BYTES = 512;
 
 /** The certificate itself, which is most of the element, is left out where a head has no room. */
-export function fitted(certificate: string, otherBytes: number): string {
+export function fitCertificate(certificate: string, otherBytes: number): string {
   return certificate.length + otherBytes + OTHER_BYTES <= TAIL_BYTES_MAX
     ? certificate
     : certificate.replace(/;Cert="[^"]*"/, "");

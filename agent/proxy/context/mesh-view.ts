@@ -11,7 +11,7 @@ import {
   type RequestFamily,
   UNKNOWN_PARTY,
 } from "../../observe/metrics/request-metrics.ts";
-import type { EgressListener, Sight } from "../../policy/local-workload.ts";
+import type { EgressListener, SidecarScope } from "../../policy/local-workload.ts";
 import { hostOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
 import { type InboundAt, Tables } from "../../policy/lookup/tables.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
@@ -21,10 +21,10 @@ import { hiddenKey, type Snapshot } from "../../policy/snapshot.ts";
 import type { Telemetry } from "../../policy/telemetry.ts";
 import { RolloutGuard, type VersionCount } from "../../resilience/rollout-guard.ts";
 import { NO_WORKLOAD } from "../connection/callers.ts";
-import type { HostNames } from "../connection/resolved-hosts.ts";
+import type { ResolvedHosts } from "../connection/resolved-hosts.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import type { RateLimiter } from "../filters/rate-limit.ts";
-import type { HttpRole } from "../http/handler.ts";
+import type { RequestHandler } from "../http/handler.ts";
 import { type ForwardPlan, forwardPlan } from "../http/request/traffic-plan.ts";
 import { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ClusterView } from "../upstream/view.ts";
@@ -35,7 +35,7 @@ import { clusterView } from "./cluster-view.ts";
 export const clusterKeyOf = ({ name, slots }: Pick<ClusterView, "name" | "slots">): string =>
   `${name} ${slots?.connections ?? "-"}`;
 
-interface BookEntry {
+interface CacheEntry {
   readonly identity: string;
   readonly cluster: UpstreamCluster;
 }
@@ -44,9 +44,9 @@ interface BookEntry {
 const CLUSTERS_MAX = 16_384;
 
 /** Every cluster that was dialled, by source identity and name. */
-export class ClusterBook {
+export class ClusterCache {
   readonly #context: ThreadContext;
-  readonly #entries = new Map<string, BookEntry>();
+  readonly #entries = new Map<string, CacheEntry>();
   readonly #max: number;
 
   constructor(context: ThreadContext, max = CLUSTERS_MAX) {
@@ -54,7 +54,7 @@ export class ClusterBook {
     this.#max = max;
   }
 
-  get names(): HostNames {
+  get names(): ResolvedHosts {
     return this.#context.names;
   }
 
@@ -129,23 +129,23 @@ export class MeshView {
   readonly tables: Tables;
   /** The one identity of all local workloads that others may call; undefined: there are none, or it is not one. */
   readonly soleIdentity: string | undefined;
-  readonly #book: ClusterBook;
+  readonly #clusterCache: ClusterCache;
   /** The workload of all processes that no other names. */
   readonly #others: number | undefined;
   readonly #clients: (ClientView | undefined)[] = [];
   readonly #guards: (RolloutGuard | undefined)[] = [];
   readonly #limiters: (RateLimiter | undefined)[] = [];
-  readonly #roles = new Map<string, HttpRole>();
+  readonly #requestHandlers = new Map<string, RequestHandler>();
   readonly #requestFamilies = new Map<string, RequestFamily>();
   readonly #connectionFamilies = new Map<string, ConnectionFamily>();
   readonly #flowFamilies = new Map<string, FlowFamily>();
   #httpPorts: Set<number> | undefined;
   #tlsPorts: Set<number> | undefined;
 
-  constructor(snapshot: Snapshot, book: ClusterBook) {
+  constructor(snapshot: Snapshot, clusterCache: ClusterCache) {
     this.tables = new Tables(snapshot);
     this.snapshot = this.tables.snapshot;
-    this.#book = book;
+    this.#clusterCache = clusterCache;
     const others = snapshot.workloads.findIndex(({ selector }) => selector.is === "others");
     this.#others = others < 0 ? undefined : others;
     this.soleIdentity = onlyOne(snapshot.workloads.filter(({ ports }) => ports.length > 0));
@@ -157,7 +157,7 @@ export class MeshView {
     const at = workload === undefined ? 0 : workload + 1;
     const known = this.#clients[at];
     if (known !== undefined) return known;
-    const made = new ClientView(this, workload, this.#book);
+    const made = new ClientView(this, workload, this.#clusterCache);
     this.#clients[at] = made;
     return made;
   }
@@ -165,7 +165,8 @@ export class MeshView {
   /** `at`: index into snapshot.rollouts. */
   guard(at: number): RolloutGuard | undefined {
     const rollout = this.snapshot.rollouts?.[at];
-    if (rollout !== undefined) this.#guards[at] ??= new RolloutGuard(rollout, this.#book.slots);
+    if (rollout !== undefined)
+      this.#guards[at] ??= new RolloutGuard(rollout, this.#clusterCache.slots);
     return this.#guards[at];
   }
 
@@ -174,7 +175,8 @@ export class MeshView {
     const { tables, snapshot } = this;
     const at = isUdp ? tables.udpInboundAt(address, port) : tables.inboundAt(address, port);
     if (at === undefined) return undefined;
-    const isOwn = snapshot.host.addresses.includes(address) || this.#book.isLocalAddress(address);
+    const isOwn =
+      snapshot.host.addresses.includes(address) || this.#clusterCache.isLocalAddress(address);
     return isOwn && !isVirtual(address) ? at : undefined;
   }
 
@@ -203,12 +205,12 @@ export class MeshView {
 
   /** Made once for each caller of a local port, however many connections it makes. */
   requestFamily(key: string, make: () => RequestFamily): RequestFamily {
-    return remembered(this.#requestFamilies, key, make);
+    return cached(this.#requestFamilies, key, make);
   }
 
   /** Made once for all connections of which it would say the same. */
-  role(key: string, make: () => HttpRole): HttpRole {
-    return remembered(this.#roles, key, make);
+  requestHandler(key: string, make: () => RequestHandler): RequestHandler {
+    return cached(this.#requestHandlers, key, make);
   }
 
   /** Made once for each workload that has limits. */
@@ -218,21 +220,21 @@ export class MeshView {
   }
 
   connectionFamily(key: string, make: () => ConnectionFamily): ConnectionFamily {
-    return remembered(this.#connectionFamilies, key, make);
+    return cached(this.#connectionFamilies, key, make);
   }
 
   flowFamily(key: string, make: () => FlowFamily): FlowFamily {
-    return remembered(this.#flowFamilies, key, make);
+    return cached(this.#flowFamilies, key, make);
   }
 }
 
 /** Callers and destinations of which something is at hand; for more it is made anew. */
-const REMEMBERED_MAX = 4096;
+const CACHED_MAX = 4096;
 
-function remembered<T>(known: Map<string, T>, key: string, make: () => T): T {
+function cached<T>(known: Map<string, T>, key: string, make: () => T): T {
   const found = known.get(key);
   if (found !== undefined) return found;
-  if (known.size >= REMEMBERED_MAX) known.clear();
+  if (known.size >= CACHED_MAX) known.clear();
   const made = make();
   known.set(key, made);
   return made;
@@ -263,8 +265,8 @@ export class ClientView {
   readonly outboundPort: number | undefined;
   /** What logs call its processes. */
   readonly name: string;
-  readonly #book: ClusterBook;
-  readonly #sight: Sight;
+  readonly #clusterCache: ClusterCache;
+  readonly #scope: SidecarScope;
   readonly #listeners: readonly EgressListener[] | undefined;
   /** Of the first `#hiddenCount` keys that the sight hides. That list grows when a part is opened. */
   #hidden: Set<number> | undefined;
@@ -272,10 +274,10 @@ export class ClientView {
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
   readonly #plans = new Map<Destination, ForwardPlan>();
 
-  constructor(mesh: MeshView, workload: number | undefined, book: ClusterBook) {
+  constructor(mesh: MeshView, workload: number | undefined, clusterCache: ClusterCache) {
     const local = workload === undefined ? undefined : mesh.snapshot.workloads[workload];
     this.mesh = mesh;
-    this.#sight = local ?? mesh.snapshot.host;
+    this.#scope = local ?? mesh.snapshot.host;
     this.#listeners = local?.listeners;
     this.workload = workload;
     this.telemetry = (local ?? mesh.snapshot.host).telemetry;
@@ -286,12 +288,12 @@ export class ClientView {
       local === undefined
         ? { ...UNKNOWN_PARTY, principal: this.identity }
         : partyOf(local.name, local.namespace, local.identity, local.labels);
-    this.#book = book;
+    this.#clusterCache = clusterCache;
   }
 
   /** What becomes of calls to what it does not see. */
   get outboundPolicy(): Snapshot["outboundPolicy"] {
-    return this.#sight.outboundPolicy ?? this.mesh.snapshot.outboundPolicy;
+    return this.#scope.outboundPolicy ?? this.mesh.snapshot.outboundPolicy;
   }
 
   /** Where its Sidecar has it find services at that place. */
@@ -301,12 +303,12 @@ export class ClientView {
 
   /** There are services that it does not see. */
   get isLimited(): boolean {
-    return this.#sight.hides !== undefined;
+    return this.#scope.hides !== undefined;
   }
 
   /** `service`: index into the snapshot's; `port`: the service's own. */
-  isBlindTo({ service, port }: Pick<ServiceAt, "service" | "port">): boolean {
-    const { hides } = this.#sight;
+  isHidden({ service, port }: Pick<ServiceAt, "service" | "port">): boolean {
+    const { hides } = this.#scope;
     if (hides === undefined) return false;
     this.#hidden ??= new Set();
     while (this.#hiddenCount < hides.length) this.#hidden.add(hides[this.#hiddenCount++] as number);
@@ -319,8 +321,8 @@ export class ClientView {
     const { snapshot } = this.mesh;
     const cluster = snapshot.clusters[index];
     if (cluster === undefined) return undefined;
-    const view = () => clusterView(this.mesh, cluster, this.identity, this.#book.names);
-    const made = this.#book.get(this.identity, clusterKeyOf(cluster), view);
+    const view = () => clusterView(this.mesh, cluster, this.identity, this.#clusterCache.names);
+    const made = this.#clusterCache.get(this.identity, clusterKeyOf(cluster), view);
     this.#clusters[index] = made;
     return made;
   }
@@ -332,7 +334,7 @@ export class ClientView {
     if (cluster === undefined || !goesByName || serverName === undefined) return cluster;
     const { differs } = cluster.view;
     const key = `${clusterKeyOf(cluster.view)} named ${serverName}`;
-    return this.#book.get(
+    return this.#clusterCache.get(
       this.identity,
       key,
       () => differs?.view({ host: serverName }) ?? cluster.view,
@@ -347,8 +349,8 @@ export class ClientView {
     const cluster = this.mesh.snapshot.clusters[index];
     if (cluster === undefined) return undefined;
     const key = `${clusterKeyOf(cluster)} ${only.id} ${only.address}`;
-    return this.#book.get(this.identity, key, () =>
-      clusterView(this.mesh, cluster, this.identity, this.#book.names, { only }),
+    return this.#clusterCache.get(this.identity, key, () =>
+      clusterView(this.mesh, cluster, this.identity, this.#clusterCache.names, { only }),
     );
   }
 
@@ -357,13 +359,13 @@ export class ClientView {
     const view = plan.cluster?.view;
     const differs = view?.differs;
     if (view === undefined || differs === undefined) return plan;
-    const said = hostOf(plan.rewrite?.authority ?? authority).replace(/^\[(.*)\]$/, "$1");
-    const host = differs.byHost && said !== view.serverName ? said : "";
-    const asked = { host: host || undefined, isHttp2: differs.byProtocol && isHttp2 };
-    if (asked.host === undefined && !asked.isHttp2) return plan;
-    const place = `${view.only?.id} ${view.only?.address}`;
-    const key = `${clusterKeyOf(view)} ${place} for ${asked.isHttp2} ${host}`;
-    const cluster = this.#book.get(this.identity, key, () => differs.view(asked));
+    const requestHost = hostOf(plan.rewrite?.authority ?? authority).replace(/^\[(.*)\]$/, "$1");
+    const host = differs.byHost && requestHost !== view.serverName ? requestHost : "";
+    const variant = { host: host || undefined, isHttp2: differs.byProtocol && isHttp2 };
+    if (variant.host === undefined && !variant.isHttp2) return plan;
+    const pinnedKey = `${view.only?.id} ${view.only?.address}`;
+    const key = `${clusterKeyOf(view)} ${pinnedKey} for ${variant.isHttp2} ${host}`;
+    const cluster = this.#clusterCache.get(this.identity, key, () => differs.view(variant));
     const id = plan.pinned?.endpoint.id;
     return { ...plan, cluster, pinned: cluster.view.targets.find((one) => one.endpoint.id === id) };
   }

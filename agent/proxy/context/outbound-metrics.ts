@@ -9,24 +9,24 @@ import {
 import type { Exchange } from "../http/exchange.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import { endpointParty } from "./destination.ts";
-import type { Plane } from "./proxy-context.ts";
+import type { ProxyContext } from "./proxy-context.ts";
 
-const STRANGER = { host: "unknown", name: "PassthroughCluster", namespace: "unknown" };
+const PASSTHROUGH_SERVICE = { host: "unknown", name: "PassthroughCluster", namespace: "unknown" };
 
 export class OutboundFamilies {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #source: Party;
   #withoutTarget: RequestFamily | undefined;
 
-  constructor(plane: Plane, source: Party) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext, source: Party) {
+    this.#proxy = proxy;
     this.#source = source;
   }
 
   /** `asked`: the service that the client meant, where that is known without a route. */
-  of({ target, plan }: Exchange, asked: Traffic["service"] | undefined): RequestFamily {
+  of({ target, plan }: Exchange, requested: Traffic["service"] | undefined): RequestFamily {
     if (target === undefined) {
-      this.#withoutTarget ??= this.#make(undefined, asked);
+      this.#withoutTarget ??= this.#make(undefined, requested);
       return this.#withoutTarget;
     }
     target.requestFamilies ??= new CallerFamilies();
@@ -37,11 +37,11 @@ export class OutboundFamilies {
   }
 
   #make(target: Target | undefined, service: Traffic["service"] | undefined): RequestFamily {
-    return new RequestFamily(this.#plane.deps.metrics, {
+    return new RequestFamily(this.#proxy.deps.metrics, {
       reporter: "source",
       source: this.#source,
       destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
-      service: service ?? STRANGER,
+      service: service ?? PASSTHROUGH_SERVICE,
       security: target === undefined ? "unknown" : target.endpoint.mesh ? "mutual_tls" : "none",
     });
   }

@@ -1,6 +1,6 @@
 // A namespace's writer controls its routes, Sidecars and Telemetry. None of them may touch the checks of a mesh-wide CUSTOM policy.
 import { expect, test } from "bun:test";
-import { answerEach, OK } from "../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
 import {
   providerDocuments,
@@ -8,7 +8,7 @@ import {
   TracedMesh,
   telemetryDocument,
 } from "../../../test/support/telemetry/traced-mesh.ts";
-import { UNANSWERED_MAX } from "../filters/ext-authz/client.ts";
+import { PENDING_CHECKS_MAX } from "../filters/ext-authz/client.ts";
 
 const KEY = "s3cret";
 const documentOf = (kind: string, namespace: string, spec: string): string => `---
@@ -34,8 +34,8 @@ test.each([
   const spec = `{ hosts: [opa.example], exportTo: ["."], http: [${route}] }`;
   const routed = documentOf("VirtualService", "default", spec);
   const mesh = new TracedMesh(CUSTOM + routed, providers("192.0.2.1"));
-  const checks = serve(mesh, 80, answerEach(OK.replace("200", "403")));
-  mesh.ask([], REQUEST);
+  const checks = serve(mesh, 80, respondEach(OK.replace("200", "403")));
+  mesh.request([], REQUEST);
   expect(checks[0]?.text).toContain(`x-api-key: ${KEY}`);
   expect(mesh.heads).toEqual([]);
 });
@@ -45,7 +45,7 @@ test("a Sidecar that hides the authority does not stop its checks", () => {
   const hiding = documentOf("Sidecar", "default", spec);
   const mesh = new TracedMesh(CUSTOM + hiding, providers("192.0.2.1"));
   serve(mesh, 80);
-  mesh.ask([], REQUEST);
+  mesh.request([], REQUEST);
   expect(mesh.heads).toHaveLength(1);
 });
 
@@ -56,7 +56,7 @@ test("a trace tag cannot copy a check's header", () => {
   );
   const mesh = new TracedMesh(sampling(100) + CUSTOM + tag, providers("192.0.2.1"));
   serve(mesh, 80);
-  mesh.ask([], REQUEST);
+  mesh.request([], REQUEST);
   expect([mesh.heads.length, mesh.spans.length]).toEqual([1, 2]);
   expect(JSON.stringify(mesh.spans)).not.toContain(KEY);
 });
@@ -64,7 +64,7 @@ test("a trace tag cannot copy a check's header", () => {
 test("a check goes to another endpoint when one refuses its connection", () => {
   const mesh = new TracedMesh(CUSTOM, providers("192.0.2.1", "192.0.2.2"));
   serve(mesh, 80);
-  for (let i = 0; i < 10; i++) mesh.ask([], REQUEST);
+  for (let i = 0; i < 10; i++) mesh.request([], REQUEST);
   expect(mesh.heads).toHaveLength(10);
 });
 
@@ -87,8 +87,8 @@ const writersRule = (policy: string): string =>
   );
 const GET = "GET /a HTTP/1.1\r\nhost: a\r\n\r\n";
 
-function neighboursAnswer(mesh: TracedMesh): string {
-  serve(mesh, 8081, answerEach(OK), "10.0.0.2");
+function neighboursResponse(mesh: TracedMesh): string {
+  serve(mesh, 8081, respondEach(OK), "10.0.0.2");
   const client = mesh.dial("neighbour.default.mesh", 80);
   client.send(GET);
   mesh.clock.pass(500);
@@ -100,10 +100,10 @@ test("checks that wait behind a writer's limit do not make the authority dead fo
     "connectionPool: { tcp: { maxConnections: 1 }, http: { http1MaxPendingRequests: 9999 } }";
   const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + writersRule(limit), providers("192.0.2.1"));
   // The writer's app can hold the one connection, by a request that it never ends.
-  serve(mesh, 80, (end, nth) => (nth === 0 ? undefined : answerEach(OK)(end, nth)));
-  for (let i = 0; i < UNANSWERED_MAX; i++) mesh.dial("server.default.mesh", 80).send(GET);
+  serve(mesh, 80, (end, nth) => (nth === 0 ? undefined : respondEach(OK)(end, nth)));
+  for (let i = 0; i < PENDING_CHECKS_MAX; i++) mesh.dial("server.default.mesh", 80).send(GET);
   mesh.clock.pass(1_500);
-  expect(neighboursAnswer(mesh)).toStartWith("HTTP/1.1 200");
+  expect(neighboursResponse(mesh)).toStartWith("HTTP/1.1 200");
 });
 
 test("failures that a writer's rule causes do not eject the authority for others", () => {
@@ -112,8 +112,8 @@ test("failures that a writer's rule causes do not eject the authority for others
   const rules = documentOf("DestinationRule", "security", spec) + writersRule(outlier);
   const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + rules, providers("192.0.2.1"));
   // A rule can cause this answer: it may leave out the TLS or the PROXY header that the authority expects.
-  serve(mesh, 80, (end, nth) => answerEach(nth === 0 ? OK.replace("200", "500") : OK)(end, nth));
-  mesh.ask([], REQUEST);
+  serve(mesh, 80, (end, nth) => respondEach(nth === 0 ? OK.replace("200", "500") : OK)(end, nth));
+  mesh.request([], REQUEST);
   expect(mesh.heads).toEqual([]);
-  expect(neighboursAnswer(mesh)).toStartWith("HTTP/1.1 200");
+  expect(neighboursResponse(mesh)).toStartWith("HTTP/1.1 200");
 });

@@ -3,11 +3,11 @@
 // and could answer a check or read its headers.
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
-import { unreportedRole } from "../http/handler.ts";
+import { unreportedHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
 import type { ClientView } from "./mesh-view.ts";
-import type { Plane } from "./proxy-context.ts";
+import type { ProxyContext } from "./proxy-context.ts";
 
 interface Provider {
   readonly name: string;
@@ -17,8 +17,8 @@ interface Provider {
 }
 
 /** Claims room for one connection, and returns the function that serves it; call that at once. A string says why the provider cannot be called. */
-export function wayToProvider(
-  { context }: Pick<Plane, "context">,
+export function connectorToProvider(
+  { context }: Pick<ProxyContext, "context">,
   client: ClientView,
   { name, host, port, form }: Provider,
   retry?: ForwardPlan["retry"],
@@ -29,7 +29,7 @@ export function wayToProvider(
   if (found === undefined) return "its service is gone";
   const cluster = client.cluster(tables.clusterFor(client.workload, found));
   const plan = client.planFor({ ...plainPlan(name, cluster), retry }, host, form === "grpc");
-  if (!context.claimRoom(callerOfProgram(context.shares, client)))
+  if (!context.claimCapacity(callerOfProgram(context.shares, client)))
     return "connection limit reached";
-  return (stream) => void new HttpConnection(stream, unreportedRole(plan), context);
+  return (stream) => void new HttpConnection(stream, unreportedHandler(plan), context);
 }

@@ -1,21 +1,21 @@
 // The part of a thread's data path (agent/proxy/data-plane.ts) that connections use.
 import type { MeshRefusal, OriginalDestination, Stream } from "../../base/net/net.ts";
-import type { TlsTerms } from "../../base/net/tls-settings.ts";
+import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import type { PolicyLog } from "../../observe/logs/policy-log.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
 import type { Cluster } from "../../policy/clusters.ts";
 import type { DataPlaneConfig } from "../connection/config.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { ShareBook } from "../filters/concurrency-limit.ts";
-import type { Outside } from "../filters/ext-authz/client.ts";
-import type { EndUserBook } from "../filters/jwt.ts";
-import type { RequestCopies } from "../filters/mirror.ts";
+import type { ConcurrencyLimiters } from "../filters/concurrency-limit.ts";
+import type { ExtAuthzClient } from "../filters/ext-authz/client.ts";
+import type { JwtAuthenticators } from "../filters/jwt.ts";
+import type { Mirror } from "../filters/mirror.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { HeadView } from "../http/request/head-view.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ContainerCallers } from "./container-callers.ts";
-import type { ClientView, ClusterBook, MeshView } from "./mesh-view.ts";
+import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
 
 /** What a connection was for; what is not known of it is left out. */
 export type Refused = Partial<Omit<Denial, "request" | "caller">> & {
@@ -51,35 +51,35 @@ export interface TlsClient {
   readonly serverName: string | undefined;
   /** Its handshake is done, and its certificate is what the terms want. `certificate`: an element of x-forwarded-client-cert; undefined: it
    *  showed none. */
-  proven(stream: Stream, certificate?: string): void;
+  onEstablished(stream: Stream, certificate?: string): void;
   /** Nothing follows. */
   refused(reason: RefusalReason): void;
 }
 /** `hello`: all that `stream` has shown, which is not used any more. */
-export type EndTls = (
+export type TerminateTls = (
   stream: Stream,
   hello: Uint8Array,
-  terms: TlsTerms,
+  terms: TlsSettings,
   client: TlsClient,
 ) => void;
 
-export interface Plane {
+export interface ProxyContext {
   /** For clients that came by TCP. Undefined until a snapshot needs it. */
-  readonly endTls: EndTls | undefined;
+  readonly terminateTls: TerminateTls | undefined;
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
   readonly context: HttpContext;
   /** Local apps, once for each host that calls them. */
-  readonly apps: ClusterBook;
+  readonly apps: ClusterCache;
   /** The request head at hand, as policies see it. */
   readonly headView: HeadView;
-  readonly shares: ShareBook;
-  readonly endUsers: EndUserBook;
+  readonly shares: ConcurrencyLimiters;
+  readonly endUsers: JwtAuthenticators;
   readonly containers: ContainerCallers;
   readonly policyLog: PolicyLog;
-  readonly outside: Outside;
-  readonly copies: RequestCopies;
-  readonly listenerDialled: Counter;
+  readonly extAuthz: ExtAuthzClient;
+  readonly mirror: Mirror;
+  readonly directConnections: Counter;
   /** What stands now; undefined until the first snapshot. */
   readonly view: MeshView | undefined;
 
@@ -97,5 +97,5 @@ export interface Plane {
   /** A port of the redirect's own. */
   isListener(port: number): boolean;
   /** True in `percent` of the cases. */
-  isIn(percent: number): boolean;
+  sample(percent: number): boolean;
 }

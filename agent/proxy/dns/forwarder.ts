@@ -22,7 +22,7 @@ export interface Forwarders {
   open(resolver: string, transport: "udp" | "tcp", events: ForwardEvents): Forward | undefined;
 }
 
-interface ExchangeEnd {
+interface ExchangeHooks {
   readonly timers: Timers;
   readonly timeoutMs?: number;
   next(): void;
@@ -30,24 +30,24 @@ interface ExchangeEnd {
 }
 
 /** One question to one resolver: ends once, with its answer or with `next`. */
-export class ResolverExchange implements ForwardEvents {
+export class DnsExchange implements ForwardEvents {
   readonly #query: Uint8Array;
   readonly #questionEnd: number;
   readonly #id: number;
-  readonly #to: ExchangeEnd;
+  readonly #hooks: ExchangeHooks;
   #forward: Forward | undefined;
   #timer: Timer | undefined;
-  #isOver = false;
+  #isDone = false;
 
-  constructor(query: Uint8Array, questionEnd: number, id: number, to: ExchangeEnd) {
+  constructor(query: Uint8Array, questionEnd: number, id: number, hooks: ExchangeHooks) {
     this.#query = query;
     this.#questionEnd = questionEnd;
     this.#id = id;
-    this.#to = to;
+    this.#hooks = hooks;
   }
 
-  begin(open: (events: ForwardEvents) => Forward | undefined): void {
-    this.#timer = this.#to.timers.after(this.#to.timeoutMs ?? RESOLVER_TIMEOUT_MS, () =>
+  start(open: (events: ForwardEvents) => Forward | undefined): void {
+    this.#timer = this.#hooks.timers.after(this.#hooks.timeoutMs ?? RESOLVER_TIMEOUT_MS, () =>
       this.onFailed(),
     );
     this.#forward = open(this);
@@ -62,34 +62,34 @@ export class ResolverExchange implements ForwardEvents {
   }
 
   onMessage(message: Uint8Array): void {
-    if (this.#isOver || !this.#answers(message)) return; // a forgery, or late: keep waiting
-    const answer = new Uint8Array(message); // slice() of a Buffer would share its memory
-    answer[0] = this.#query[0] as number;
-    answer[1] = this.#query[1] as number;
+    if (this.#isDone || !this.#isResponseToQuery(message)) return; // a forgery, or late: keep waiting
+    const response = new Uint8Array(message); // slice() of a Buffer would share its memory
+    response[0] = this.#query[0] as number;
+    response[1] = this.#query[1] as number;
     this.#end();
-    this.#to.done(answer);
+    this.#hooks.done(response);
   }
 
   onFailed(): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#end();
-    this.#to.next();
+    this.#hooks.next();
   }
 
   /** Neither an answer nor `next` follows. */
   cancel(): void {
-    if (!this.#isOver) this.#end();
+    if (!this.#isDone) this.#end();
   }
 
   #end(): void {
-    this.#isOver = true;
+    this.#isDone = true;
     this.#timer?.cancel();
     this.#forward?.close();
   }
 
   /** Same id, a response, and our question letter for letter (so 0x20 case counts as entropy too). A refusal may leave the
    *  question out (RFC 1035 4.1.1 on format errors), and so may what answers an update (RFC 2136 3.8). */
-  #answers(message: Uint8Array): boolean {
+  #isResponseToQuery(message: Uint8Array): boolean {
     if (message.length < HEADER_BYTES) return false;
     const id = ((message[0] as number) << 8) | (message[1] as number);
     if (id !== this.#id || ((message[2] as number) & 0x80) === 0) return false;

@@ -8,7 +8,7 @@ import {
   readLookup,
   writeLookup,
 } from "../../protocol/dns-lookup.ts";
-import { type Forwarders, ResolverExchange } from "./forwarder.ts";
+import { DnsExchange, type Forwarders } from "./forwarder.ts";
 
 export interface LookupDeps {
   readonly forwarders: Forwarders;
@@ -30,22 +30,23 @@ export function lookUp(
   done: (outcome: LookupOutcome) => void,
 ): void {
   const query = writeLookup(name, type);
-  const ask = (turn: number, transport: "udp" | "tcp", reason: string): void => {
-    const resolver = resolvers[turn];
+  const tryResolver = (index: number, transport: "udp" | "tcp", reason: string): void => {
+    const resolver = resolvers[index];
     if (resolver === undefined) {
       done({ is: "failed", reason });
       return;
     }
-    new ResolverExchange(query, questionEndOf(name), deps.randomId(), {
+    new DnsExchange(query, questionEndOf(name), deps.randomId(), {
       timers: deps.timers,
-      next: () => ask(turn + 1, "udp", `${resolver} does not answer`),
+      next: () => tryResolver(index + 1, "udp", `${resolver} does not answer`),
       done: (message) => {
         const read = readLookup(message, name, type);
         if (read.ok) done({ is: "answered", found: read.value, resolver });
-        else if (read.error === "truncated" && transport === "udp") ask(turn, "tcp", reason);
-        else ask(turn + 1, "udp", `${resolver} answers ${read.error}`);
+        else if (read.error === "truncated" && transport === "udp")
+          tryResolver(index, "tcp", reason);
+        else tryResolver(index + 1, "udp", `${resolver} answers ${read.error}`);
       },
-    }).begin((events) => deps.forwarders.open(resolver, transport, events));
+    }).start((events) => deps.forwarders.open(resolver, transport, events));
   };
-  ask(0, "udp", "resolv.conf of this host names no resolver");
+  tryResolver(0, "udp", "resolv.conf of this host names no resolver");
 }

@@ -2,24 +2,24 @@ import { expect, test } from "bun:test";
 import { type Answer, decode, encode, type Packet } from "dns-packet";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { SeededRandom } from "../../base/clock.ts";
-import type { NameNews } from "../../policy/resolved-hosts.ts";
+import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
 import { type ForwardEvents, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { lookUp } from "./lookup.ts";
 import {
+  DnsRefresher,
   LOOKUP_TTL_SECONDS_MAX,
   LOOKUP_TTL_SECONDS_MIN,
   LOOKUPS_AT_ONCE_MAX,
-  NameWatch,
   UNUSED_MS,
   WATCHED_NAMES_MAX,
 } from "./refresher.ts";
 
-interface Asked {
+interface Query {
   readonly resolver: string;
   readonly transport: "udp" | "tcp";
   readonly name: string;
   readonly type: string;
-  answer(answers: readonly Answer[], more?: Partial<Packet>): void;
+  respond(answers: readonly Answer[], more?: Partial<Packet>): void;
   fail(): void;
 }
 
@@ -28,23 +28,23 @@ function watching(
   options: {
     hasIpv6?: boolean;
     resolvers?: readonly string[];
-    always?: (asked: Asked) => void;
+    always?: (query: Query) => void;
   } = {},
 ) {
   const clock = new VirtualClock();
-  const asked: Asked[] = [];
-  const told: NameNews[] = [];
+  const query: Query[] = [];
+  const results: ResolutionEvent[] = [];
   let id = 1;
   const open = (resolver: string, transport: "udp" | "tcp", events: ForwardEvents) => ({
     send(message: Uint8Array): void {
       const packet = decode(Buffer.from(message));
       const [question] = packet.questions ?? [];
-      const one: Asked = {
+      const one: Query = {
         resolver,
         transport,
         name: question?.name ?? "",
         type: question?.type ?? "",
-        answer: (answers, more = {}) =>
+        respond: (answers, more = {}) =>
           events.onMessage(
             encode({
               type: "response",
@@ -57,13 +57,13 @@ function watching(
           ),
         fail: () => events.onFailed(),
       };
-      asked.push(one);
+      query.push(one);
       options.always?.(one);
     },
     close() {},
   });
   const deps = { forwarders: { open }, timers: clock, randomId: () => id++ };
-  const watch = new NameWatch(
+  const watch = new DnsRefresher(
     { hasIpv6: options.hasIpv6 ?? false },
     {
       lookUp: (question, done) =>
@@ -72,22 +72,22 @@ function watching(
       random: new SeededRandom(1),
       nowMs: () => clock.nowMs(),
       isLocalAddress: (address) => address === "10.0.0.1",
-      tell: (news) => told.push(news),
+      report: (news) => results.push(news),
     },
   );
-  return { clock, asked, told, watch };
+  return { clock, query, results, watch };
 }
 
 const a = (name: string, data: string, ttl = 60): Answer => ({ type: "A", name, ttl, data });
 const aaaa = (name: string, data: string): Answer => ({ type: "AAAA", name, ttl: 60, data });
 
 test("a name that is wanted is asked for at once, and again when its time is over; its use in between asks nobody", () => {
-  const { clock, asked, told, watch } = watching();
+  const { clock, query: queries, results, watch } = watching();
   watch.want("db.example");
-  expect(asked).toMatchObject([{ resolver: "10.0.0.53", name: "db.example", type: "A" }]);
+  expect(queries).toMatchObject([{ resolver: "10.0.0.53", name: "db.example", type: "A" }]);
   watch.want("db.example");
-  asked[0]?.answer([a("db.example", "192.0.2.1", 30), a("db.example", "192.0.2.2", 40)]);
-  expect(told).toEqual([
+  queries[0]?.respond([a("db.example", "192.0.2.1", 30), a("db.example", "192.0.2.2", 40)]);
+  expect(results).toEqual([
     {
       is: "answered",
       name: "db.example",
@@ -99,9 +99,9 @@ test("a name that is wanted is asked for at once, and again when its time is ove
   ]);
   clock.pass(29_000);
   watch.want("db.example");
-  expect(asked).toHaveLength(1);
+  expect(queries).toHaveLength(1);
   clock.pass(1_000);
-  expect(asked).toHaveLength(2);
+  expect(queries).toHaveLength(2);
 });
 
 test("an answer's time has a floor and a ceiling, and that there is none is asked again within a minute", () => {
@@ -109,76 +109,84 @@ test("an answer's time has a floor and a ceiling, and that there is none is aske
     [0, LOOKUP_TTL_SECONDS_MIN],
     [604_800, LOOKUP_TTL_SECONDS_MAX],
   ] as const) {
-    const { told, watch } = watching({ always: (one) => one.answer([a("x", "192.0.2.1", ttl)]) });
+    const { results, watch } = watching({
+      always: (one) => one.respond([a("x", "192.0.2.1", ttl)]),
+    });
     watch.want("x");
-    expect(told).toMatchObject([{ ttlSeconds: seconds }]);
+    expect(results).toMatchObject([{ ttlSeconds: seconds }]);
   }
   const soa = { mname: "ns", rname: "x", minimum: 86_400 };
   const authorities: Answer[] = [{ type: "SOA", name: "", ttl: 86_400, data: soa }];
-  const { told, watch } = watching({
-    always: (one) => one.answer([], { flags: 0x183, authorities }),
+  const { results, watch } = watching({
+    always: (one) => one.respond([], { flags: 0x183, authorities }),
   });
   watch.want("x");
-  expect(told).toMatchObject([{ is: "answered", addresses: [], ttlSeconds: 60 }]);
+  expect(results).toMatchObject([{ is: "answered", addresses: [], ttlSeconds: 60 }]);
 });
 
 test("both families are asked where the host has both, IPv4 first; one that fails is missed only where the other has nothing", () => {
   const both = watching({ hasIpv6: true });
   both.watch.want("x");
-  expect(both.asked.map(({ type }) => type)).toEqual(["A", "AAAA"]);
-  both.asked[1]?.answer([aaaa("x", "2001:db8::2")]);
-  expect(both.told).toEqual([]);
-  both.asked[0]?.answer([a("x", "192.0.2.1")]);
-  expect(both.told).toMatchObject([{ addresses: ["192.0.2.1", "2001:db8::2"] }]);
+  expect(both.query.map(({ type }) => type)).toEqual(["A", "AAAA"]);
+  both.query[1]?.respond([aaaa("x", "2001:db8::2")]);
+  expect(both.results).toEqual([]);
+  both.query[0]?.respond([a("x", "192.0.2.1")]);
+  expect(both.results).toMatchObject([{ addresses: ["192.0.2.1", "2001:db8::2"] }]);
   for (const [answers, news] of [
     [[a("x", "192.0.2.1")], { is: "answered", addresses: ["192.0.2.1"] }],
     [[], { is: "failed", reason: "10.0.0.54 answers SERVFAIL" }],
   ] as const) {
-    const { watch, told } = watching({
+    const { watch, results } = watching({
       hasIpv6: true,
-      always: (one) => (one.type === "A" ? one.answer(answers) : one.answer([], { flags: 0x182 })),
+      always: (one) =>
+        one.type === "A" ? one.respond(answers) : one.respond([], { flags: 0x182 }),
     });
     watch.want("x");
-    expect(told).toMatchObject([news]);
+    expect(results).toMatchObject([news]);
   }
 });
 
 test("a resolver that cannot, is silent or unreachable is passed over; a cut answer is asked for again over TCP", () => {
-  const { clock, asked, told, watch } = watching({ resolvers: ["a", "b", "c", "d"] });
+  const { clock, query: queries, results, watch } = watching({ resolvers: ["a", "b", "c", "d"] });
   watch.want("x");
-  asked[0]?.answer([], { flags: 0x182 });
+  queries[0]?.respond([], { flags: 0x182 });
   clock.pass(RESOLVER_TIMEOUT_MS);
-  asked[2]?.fail();
-  asked[3]?.answer([], { flags: 0x380 });
-  asked[4]?.answer([a("x", "192.0.2.1")]);
-  expect(asked.map(({ resolver, transport }) => `${resolver} ${transport}`)).toEqual([
+  queries[2]?.fail();
+  queries[3]?.respond([], { flags: 0x380 });
+  queries[4]?.respond([a("x", "192.0.2.1")]);
+  expect(queries.map(({ resolver, transport }) => `${resolver} ${transport}`)).toEqual([
     "a udp",
     "b udp",
     "c udp",
     "d udp",
     "d tcp",
   ]);
-  expect(told).toMatchObject([{ is: "answered", addresses: ["192.0.2.1"], resolver: "d" }]);
+  expect(results).toMatchObject([{ is: "answered", addresses: ["192.0.2.1"], resolver: "d" }]);
   const alone = watching({ resolvers: [] });
   alone.watch.want("x");
-  expect(alone.told).toEqual([
+  expect(alone.results).toEqual([
     { is: "failed", name: "x", reason: "resolv.conf of this host names no resolver" },
   ]);
 });
 
 test("after failures it waits longer and longer, to a bound, and after an answer begins anew", () => {
   let works = false;
-  const { clock, asked, told, watch } = watching({
+  const {
+    clock,
+    query: queries,
+    results,
+    watch,
+  } = watching({
     resolvers: ["a"],
-    always: (one) => (works ? one.answer([a("x", "192.0.2.1")]) : one.fail()),
+    always: (one) => (works ? one.respond([a("x", "192.0.2.1")]) : one.fail()),
   });
   watch.want("x");
   const waits: number[] = [];
-  for (let at = clock.nowMs(), count = asked.length; waits.length < 10; ) {
+  for (let at = clock.nowMs(), count = queries.length; waits.length < 10; ) {
     clock.pass(100);
     watch.want("x");
-    if (asked.length === count) continue;
-    count = asked.length;
+    if (queries.length === count) continue;
+    count = queries.length;
     waits.push(clock.nowMs() - at);
     at = clock.nowMs();
   }
@@ -187,39 +195,44 @@ test("after failures it waits longer and longer, to a bound, and after an answer
   expect(waits.at(-1)).toBeGreaterThanOrEqual(30_000);
   works = true;
   clock.pass(60_000);
-  expect(told.at(-1)).toMatchObject({ is: "answered" });
+  expect(results.at(-1)).toMatchObject({ is: "answered" });
 });
 
 test("a name that nobody used for ten minutes is not asked for any more, and is told so", () => {
-  const { clock, asked, told, watch } = watching({
-    always: (one) => one.answer([a("x", "192.0.2.1")]),
+  const {
+    clock,
+    query: queries,
+    results,
+    watch,
+  } = watching({
+    always: (one) => one.respond([a("x", "192.0.2.1")]),
   });
   watch.want("x");
   clock.pass(300_000);
   watch.want("x");
   clock.pass(UNUSED_MS);
-  expect(told.at(-1)).toEqual({ is: "unused", name: "x" });
-  const count = asked.length;
+  expect(results.at(-1)).toEqual({ is: "unused", name: "x" });
+  const count = queries.length;
   clock.pass(UNUSED_MS);
-  expect(asked).toHaveLength(count);
+  expect(queries).toHaveLength(count);
   watch.want("x");
-  expect(asked).toHaveLength(count + 1);
+  expect(queries).toHaveLength(count + 1);
 });
 
 test("a name that was dropped is not asked for, nor is an answer to it told", () => {
-  const { clock, asked, told, watch } = watching();
+  const { clock, query: queries, results, watch } = watching();
   watch.want("x");
   watch.drop("x");
-  asked[0]?.answer([a("x", "192.0.2.1", 5)]);
+  queries[0]?.respond([a("x", "192.0.2.1", 5)]);
   clock.pass(60_000);
-  expect([asked.length, told]).toEqual([1, []]);
+  expect([queries.length, results]).toEqual([1, []]);
 });
 
 test("addresses that a name may not lead to are left out, each with why", () => {
   const found = ["127.0.0.1", "192.0.2.1", "10.0.0.1", "240.240.0.3"].map((ip) => a("x", ip));
-  const { told, watch } = watching({ always: (one) => one.answer(found) });
+  const { results, watch } = watching({ always: (one) => one.respond(found) });
   watch.want("x");
-  expect(told).toMatchObject([
+  expect(results).toMatchObject([
     {
       addresses: ["192.0.2.1"],
       refused: [
@@ -232,23 +245,23 @@ test("addresses that a name may not lead to are left out, each with why", () => 
 });
 
 test("so many names and no more are looked up, so many at once, and each of them in its turn", () => {
-  const { asked, told, watch } = watching();
+  const { query: queries, results, watch } = watching();
   for (let i = 0; i < WATCHED_NAMES_MAX; i++) watch.want(`n${i}`);
-  expect(asked).toHaveLength(LOOKUPS_AT_ONCE_MAX);
+  expect(queries).toHaveLength(LOOKUPS_AT_ONCE_MAX);
   watch.want("one-too-many");
-  expect(told).toEqual([
+  expect(results).toEqual([
     { is: "failed", name: "one-too-many", reason: "this host looks up 1024 names already" },
   ]);
-  for (let i = 0; i < WATCHED_NAMES_MAX; i++) asked[i]?.answer([a(`n${i}`, "192.0.2.1")]);
-  expect(new Set(asked.map(({ name }) => name)).size).toBe(WATCHED_NAMES_MAX);
-  expect(told).toHaveLength(1 + WATCHED_NAMES_MAX);
+  for (let i = 0; i < WATCHED_NAMES_MAX; i++) queries[i]?.respond([a(`n${i}`, "192.0.2.1")]);
+  expect(new Set(queries.map(({ name }) => name)).size).toBe(WATCHED_NAMES_MAX);
+  expect(results).toHaveLength(1 + WATCHED_NAMES_MAX);
 });
 
 test("a name that is dropped while it waits for its turn is not asked for", () => {
-  const { asked, watch } = watching();
+  const { query: queries, watch } = watching();
   for (let i = 0; i <= LOOKUPS_AT_ONCE_MAX; i++) watch.want(`n${i}`);
   watch.want("last");
   watch.drop(`n${LOOKUPS_AT_ONCE_MAX}`);
-  asked[0]?.answer([a("n0", "192.0.2.1")]);
-  expect(asked.slice(LOOKUPS_AT_ONCE_MAX).map(({ name }) => name)).toEqual(["last"]);
+  queries[0]?.respond([a("n0", "192.0.2.1")]);
+  expect(queries.slice(LOOKUPS_AT_ONCE_MAX).map(({ name }) => name)).toEqual(["last"]);
 });

@@ -5,7 +5,7 @@
 //                                                    `--due, and unused--> unknown
 import { Backoff } from "../../base/backoff.ts";
 import type { Random, Timer, Timers } from "../../base/clock.ts";
-import type { NameNews } from "../../policy/resolved-hosts.ts";
+import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";
 import { unusableAddress } from "./unusable-address.ts";
@@ -26,7 +26,7 @@ export const WATCHED_NAMES_MAX = 1_024;
 /** Names that resolvers are asked about at once; others wait. */
 export const LOOKUPS_AT_ONCE_MAX = 32;
 
-export interface NameWatchDeps {
+export interface DnsRefresherDeps {
   lookUp(
     question: { name: string; type: AddressType },
     done: (outcome: LookupOutcome) => void,
@@ -36,7 +36,7 @@ export interface NameWatchDeps {
   nowMs(): number;
   /** Is it an address of this host? */
   isLocalAddress(address: string): boolean;
-  tell(news: NameNews): void;
+  report(result: ResolutionEvent): void;
 }
 
 interface Watched {
@@ -47,14 +47,14 @@ interface Watched {
   isOver: boolean;
 }
 
-export class NameWatch {
+export class DnsRefresher {
   readonly #config: { readonly hasIpv6: boolean };
-  readonly #deps: NameWatchDeps;
+  readonly #deps: DnsRefresherDeps;
   readonly #watched = new Map<string, Watched>();
   readonly #waiting: Watched[] = [];
-  #asking = 0;
+  #inFlight = 0;
 
-  constructor(config: { readonly hasIpv6: boolean }, deps: NameWatchDeps) {
+  constructor(config: { readonly hasIpv6: boolean }, deps: DnsRefresherDeps) {
     this.#config = config;
     this.#deps = deps;
   }
@@ -68,7 +68,7 @@ export class NameWatch {
     }
     if (this.#watched.size >= WATCHED_NAMES_MAX) {
       const reason = `this host looks up ${WATCHED_NAMES_MAX} names already`;
-      this.#deps.tell({ is: "failed", name, reason });
+      this.#deps.report({ is: "failed", name, reason });
       return;
     }
     const bounds = { baseMs: RETRY_MS_MIN, maxMs: RETRY_MS_MAX };
@@ -80,7 +80,7 @@ export class NameWatch {
       isOver: false,
     };
     this.#watched.set(name, watched);
-    this.#ask(watched);
+    this.#resolve(watched);
   }
 
   /** No endpoint has it any more. */
@@ -97,58 +97,58 @@ export class NameWatch {
     if (at >= 0) this.#waiting.splice(at, 1);
   }
 
-  #ask(watched: Watched): void {
-    if (this.#asking >= LOOKUPS_AT_ONCE_MAX) {
+  #resolve(watched: Watched): void {
+    if (this.#inFlight >= LOOKUPS_AT_ONCE_MAX) {
       this.#waiting.push(watched);
       return;
     }
-    this.#asking++;
+    this.#inFlight++;
     const outcomes: LookupOutcome[] = [];
     const families: readonly AddressType[] = this.#config.hasIpv6 ? ["A", "AAAA"] : ["A"];
     families.forEach((type, i) => {
       this.#deps.lookUp({ name: watched.name, type }, (outcome) => {
         outcomes[i] = outcome;
         if (families.every((_, at) => outcomes[at] !== undefined))
-          this.#answered(watched, outcomes);
+          this.#onResolved(watched, outcomes);
       });
     });
   }
 
-  #answered(watched: Watched, outcomes: readonly LookupOutcome[]): void {
-    this.#asking--;
+  #onResolved(watched: Watched, outcomes: readonly LookupOutcome[]): void {
+    this.#inFlight--;
     const next = this.#waiting.shift();
-    if (next !== undefined) this.#ask(next);
+    if (next !== undefined) this.#resolve(next);
     if (watched.isOver) return;
-    const news = this.#newsOf(watched.name, outcomes);
-    this.#deps.tell(news);
-    if (news.is === "failed") this.#askIn(watched, watched.backoff.nextMs());
+    const result = this.#mergeOutcomes(watched.name, outcomes);
+    this.#deps.report(result);
+    if (result.is === "failed") this.#resolveAfter(watched, watched.backoff.nextMs());
     else {
       watched.backoff.reset();
-      this.#askIn(watched, news.ttlSeconds * 1_000);
+      this.#resolveAfter(watched, result.ttlSeconds * 1_000);
     }
   }
 
-  #askIn(watched: Watched, waitMs: number): void {
+  #resolveAfter(watched: Watched, waitMs: number): void {
     watched.timer = this.#deps.timers.after(waitMs, () => {
       const { name, wantedMs } = watched;
       if (this.#deps.nowMs() - wantedMs < UNUSED_MS) {
-        this.#ask(watched);
+        this.#resolve(watched);
         return;
       }
       this.#end(watched);
-      this.#deps.tell({ is: "unused", name });
+      this.#deps.report({ is: "unused", name });
     });
   }
 
   /** A family that fails is missed only where the other has nothing: many a resolver fails at AAAA for ever. */
-  #newsOf(
+  #mergeOutcomes(
     name: string,
     outcomes: readonly LookupOutcome[],
-  ): Exclude<NameNews, { readonly is: "unused" }> {
-    const answers = outcomes.filter((one) => one.is === "answered");
-    const found = answers.flatMap((one) => one.found.addresses);
+  ): Exclude<ResolutionEvent, { readonly is: "unused" }> {
+    const responses = outcomes.filter((one) => one.is === "answered");
+    const found = responses.flatMap((one) => one.found.addresses);
     const failed = outcomes.find((one) => one.is === "failed");
-    const [first] = answers;
+    const [first] = responses;
     if (first === undefined || (found.length === 0 && failed !== undefined))
       return { is: "failed", name, reason: failed?.reason ?? "" };
     const refused: string[] = [];
@@ -158,11 +158,11 @@ export class NameWatch {
       return why === undefined;
     });
     // The shortest of those that found something; where nothing was found, of all.
-    const telling = found.length === 0 ? answers : answers.filter(hasFound);
-    const said = Math.min(...telling.map((one) => one.found.ttlSeconds));
+    const relevant = found.length === 0 ? responses : responses.filter(hasFound);
+    const reportedTtl = Math.min(...relevant.map((one) => one.found.ttlSeconds));
     const most = found.length === 0 ? ABSENT_TTL_SECONDS_MAX : LOOKUP_TTL_SECONDS_MAX;
-    const ttlSeconds = Math.min(most, Math.max(LOOKUP_TTL_SECONDS_MIN, said));
-    const resolver = (telling[0] ?? first).resolver;
+    const ttlSeconds = Math.min(most, Math.max(LOOKUP_TTL_SECONDS_MIN, reportedTtl));
+    const resolver = (relevant[0] ?? first).resolver;
     return { is: "answered", name, addresses, refused, ttlSeconds, resolver };
   }
 }

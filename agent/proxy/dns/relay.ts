@@ -7,15 +7,15 @@ const NOTHING = new Uint8Array(0);
 
 /** One of its two streams, and what waits to be written there. */
 class Side implements StreamHandler {
-  readonly #onOver: () => void;
+  readonly #onClosed: () => void;
   stream: Stream | undefined;
   other: Side | undefined;
   #unsent = NOTHING;
   /** Once all of it is written. */
   #then: "go on" | "end" | "close" = "go on";
 
-  constructor(onOver: () => void) {
-    this.#onOver = onOver;
+  constructor(onClosed: () => void) {
+    this.#onClosed = onClosed;
   }
 
   send(bytes: Uint8Array): void {
@@ -33,8 +33,9 @@ class Side implements StreamHandler {
 
   #flush(): void {
     const { stream, other } = this;
-    const taken = stream?.isOpen === true ? stream.write(this.#unsent, 0, this.#unsent.length) : 0;
-    this.#unsent = this.#unsent.slice(taken);
+    const written =
+      stream?.isOpen === true ? stream.write(this.#unsent, 0, this.#unsent.length) : 0;
+    this.#unsent = this.#unsent.slice(written);
     if (this.#unsent.length > 0) other?.stream?.pause();
     else if (this.#then === "go on") other?.stream?.resume();
     else if (this.#then === "end") stream?.endWrite();
@@ -57,18 +58,18 @@ class Side implements StreamHandler {
   onClose(_stream: Stream, reason: CloseReason): void {
     if (reason.is === "ended") this.other?.finish("close");
     else this.other?.stream?.reset();
-    this.#onOver();
+    this.#onClosed();
   }
 }
 
 /** Takes `stream` over; `received`: what came on it already. `onOver` is called once or twice. */
-export function relayNames(
+export function relayDns(
   network: Pick<Network, "dial">,
   stream: Stream,
   { resolver, received }: { readonly resolver: string; readonly received: Uint8Array },
-  onOver: () => void,
+  onClosed: () => void,
 ): void {
-  const [down, up] = [new Side(onOver), new Side(onOver)];
+  const [down, up] = [new Side(onClosed), new Side(onClosed)];
   Object.assign(down, { stream, other: up });
   up.other = down;
   stream.handler = down;

@@ -3,9 +3,9 @@ import { decode, encode } from "dns-packet";
 import fc from "fast-check";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { serverWorkload, service } from "../../../test/support/mesh/mesh-fixture.ts";
-import { answering, question } from "../../../test/support/network/dns-messages.ts";
+import { dnsQuery, dnsResponseTo } from "../../../test/support/network/dns-messages.ts";
 import { type ForwardEvents, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
-import { FORWARDS_MAX, MESH_NAME_TTL_SECONDS, NameServer, namesOf } from "./server.ts";
+import { DnsServer, FORWARDS_MAX, MESH_NAME_TTL_SECONDS, namesOf } from "./server.ts";
 
 const RESOLVERS = ["10.0.0.1", "10.0.0.2"];
 const REVIEWS = { vip4: "240.240.0.7", vip6: "2001:2::7" };
@@ -18,12 +18,12 @@ interface Sent {
   isClosed: boolean;
 }
 
-function setUp(hasIpv6 = true, standIns = RESOLVERS) {
+function setUp(hasIpv6 = true, fallbackResolvers = RESOLVERS) {
   const clock = new VirtualClock();
   const sent: Sent[] = [];
   let id = 100;
-  const names = new NameServer(
-    { standIns, searchDomains: ["corp.example"], hasIpv6 },
+  const names = new DnsServer(
+    { fallbackResolvers, searchDomains: ["corp.example"], hasIpv6 },
     {
       resolveName: (name) => (name === "reviews" ? REVIEWS : "not_ours"),
       timers: clock,
@@ -51,9 +51,9 @@ function setUp(hasIpv6 = true, standIns = RESOLVERS) {
     },
   );
   const replies: Buffer[] = [];
-  const ask = (bytes: Uint8Array, asked = "10.0.0.1"): void =>
-    names.answer(bytes, "udp", asked, (message) => replies.push(Buffer.from(message)));
-  return { clock, sent, names, replies, ask };
+  const send = (bytes: Uint8Array, resolver = "10.0.0.1"): void =>
+    names.handleQuery(bytes, "udp", resolver, (message) => replies.push(Buffer.from(message)));
+  return { clock, sent, names, replies, send };
 }
 
 const only = <T>(list: readonly T[]): T => {
@@ -63,9 +63,9 @@ const only = <T>(list: readonly T[]): T => {
 
 describe("names of the mesh", () => {
   test("are answered at once, by type, with the short TTL and the letters as asked", () => {
-    const { ask, replies, sent } = setUp();
-    ask(question("rEvIeWs"));
-    ask(question("reviews", "AAAA"));
+    const { send, replies, sent } = setUp();
+    send(dnsQuery("rEvIeWs"));
+    send(dnsQuery("reviews", "AAAA"));
     const [a, aaaa] = replies.map((reply) => decode(reply));
     expect(a?.answers).toMatchObject([
       { name: "rEvIeWs", type: "A", data: "240.240.0.7", ttl: MESH_NAME_TTL_SECONDS },
@@ -75,19 +75,19 @@ describe("names of the mesh", () => {
   });
 
   test("have no AAAA on a host that has no IPv6", () => {
-    const { ask, replies } = setUp(false);
-    ask(question("reviews", "AAAA"));
+    const { send, replies } = setUp(false);
+    send(dnsQuery("reviews", "AAAA"));
     expect(decode(only(replies))).toMatchObject({ rcode: "NOERROR", answers: [] });
   });
 
   test("have the records of other types that the host's resolver knows; without any they exist all the same", () => {
-    const { ask, replies, sent } = setUp();
+    const { send, replies, sent } = setUp();
     for (const code of [0, 3, 2]) {
-      ask(question("reviews", "TXT"));
+      send(dnsQuery("reviews", "TXT"));
       const { events, message } = sent.at(-1) as Sent;
-      const answer = answering(message);
-      answer[3] = 0x80 | code;
-      events.onMessage(answer);
+      const response = dnsResponseTo(message);
+      response[3] = 0x80 | code;
+      events.onMessage(response);
     }
     const [known, ...unknown] = replies.map((reply) => decode(reply));
     expect(known?.answers).toHaveLength(1);
@@ -133,22 +133,22 @@ function conforming(zone: Zone): (name: string) => string | undefined {
 describe("a mesh name with a search domain behind it", () => {
   const NAME = "reviews.corp.example";
   function addressOf(find: (name: string) => string | undefined, type: "A" | "AAAA" = "A") {
-    const { ask, sent, replies } = setUp(true, []);
-    ask(question(NAME, type));
+    const { send, sent, replies } = setUp(true, []);
+    send(dnsQuery(NAME, type));
     for (let at = 0; at < sent.length; at++) {
       const { message, events } = sent[at] as Sent;
-      const asked = decode(message).questions?.[0];
-      const found = asked?.type === "A" ? find(asked.name) : undefined;
-      const answer = answering(message, found);
-      if (found === undefined) answer[3] = 0x80 | 3; // whose records do not count then
-      events.onMessage(found === undefined ? withoutRecords(answer) : answer);
+      const forwarded = decode(message).questions?.[0];
+      const found = forwarded?.type === "A" ? find(forwarded.name) : undefined;
+      const response = dnsResponseTo(message, found);
+      if (found === undefined) response[3] = 0x80 | 3; // whose records do not count then
+      events.onMessage(found === undefined ? withoutRecords(response) : response);
     }
-    const answer = decode(only(replies));
-    const code = (answer.flags ?? 0) & 15;
-    return answer.answers?.map((one) => ("data" in one ? one.data : "")).join() || `code ${code}`;
+    const response = decode(only(replies));
+    const code = (response.flags ?? 0) & 15;
+    return response.answers?.map((one) => ("data" in one ? one.data : "")).join() || `code ${code}`;
   }
-  const withoutRecords = (answer: Buffer): Buffer => {
-    const { id, questions } = decode(answer);
+  const withoutRecords = (response: Buffer): Buffer => {
+    const { id, questions } = decode(response);
     return encode({ type: "response", id: id ?? 0, flags: 0x183, questions: questions ?? [] });
   };
 
@@ -175,8 +175,8 @@ describe("a mesh name with a search domain behind it", () => {
   });
 
   test("is the mesh's where a wildcard hands out addresses in turn", () => {
-    let turn = 0;
-    expect(addressOf(() => `10.0.0.${++turn}`)).toBe("240.240.0.7");
+    let next = 0;
+    expect(addressOf(() => `10.0.0.${++next}`)).toBe("240.240.0.7");
   });
 
   test("has no AAAA of the mesh where the zone has the name with an A", () => {
@@ -186,8 +186,8 @@ describe("a mesh name with a search domain behind it", () => {
 
 describe("other names", () => {
   test("go to the resolver that was asked, byte for byte but the id, and the answer comes back the same way", () => {
-    const { ask, sent, replies } = setUp();
-    const query = question("example.org", "A", {
+    const { send, sent, replies } = setUp();
+    const query = dnsQuery("example.org", "A", {
       additionals: [
         {
           type: "OPT",
@@ -201,23 +201,23 @@ describe("other names", () => {
         },
       ],
     });
-    ask(query, "10.0.0.2");
+    send(query, "10.0.0.2");
     const out = only(sent);
     expect(out.resolver).toBe("10.0.0.2");
     expect(out.message.readUInt16BE(0)).toBe(100);
     expect(out.message.subarray(2)).toEqual(query.subarray(2));
-    const answer = answering(out.message);
-    out.events.onMessage(answer);
+    const response = dnsResponseTo(out.message);
+    out.events.onMessage(response);
     expect(only(replies).readUInt16BE(0)).toBe(7);
-    expect(only(replies).subarray(2)).toEqual(answer.subarray(2));
+    expect(only(replies).subarray(2)).toEqual(response.subarray(2));
     expect(out.isClosed).toBe(true);
   });
 
   test("an update of a zone goes to its server and to no other, and may be answered without its question", () => {
-    const { ask, sent, replies, clock } = setUp();
-    const update = question("corp.example");
+    const { send, sent, replies, clock } = setUp();
+    const update = dnsQuery("corp.example");
     update.writeUInt16BE(0x2800, 2);
-    ask(update, "10.0.0.2");
+    send(update, "10.0.0.2");
     const { message, events } = only(sent);
     expect(message.subarray(2)).toEqual(update.subarray(2));
     const done = Buffer.alloc(12);
@@ -225,16 +225,16 @@ describe("other names", () => {
     done.writeUInt16BE(0xa800, 2);
     events.onMessage(done);
     expect(only(replies).readUInt16BE(0)).toBe(7);
-    ask(update, "10.0.0.2");
+    send(update, "10.0.0.2");
     clock.pass(2 * RESOLVER_TIMEOUT_MS);
     expect(sent.map(({ resolver }) => resolver)).toEqual(["10.0.0.2", "10.0.0.2"]);
   });
 
   test("a forged answer is not believed: wrong id, other question, other letters, or a query", () => {
-    const { ask, sent, replies, clock } = setUp();
-    ask(question("eXample.org"));
+    const { send, sent, replies, clock } = setUp();
+    send(dnsQuery("eXample.org"));
     const out = only(sent);
-    const good = answering(out.message);
+    const good = dnsResponseTo(out.message);
     const wrongId = Buffer.from(good);
     wrongId.writeUInt16BE(101, 0);
     const noResponse = Buffer.from(good);
@@ -250,8 +250,8 @@ describe("other names", () => {
   });
 
   test("a silent resolver is passed over after its time, and with none left the answer is SERVFAIL", () => {
-    const { ask, sent, replies, clock, names } = setUp();
-    ask(question("example.org"));
+    const { send, sent, replies, clock, names } = setUp();
+    send(dnsQuery("example.org"));
     clock.pass(RESOLVER_TIMEOUT_MS);
     expect(sent.map(({ resolver, isClosed }) => [resolver, isClosed])).toEqual([
       ["10.0.0.1", true],
@@ -261,27 +261,27 @@ describe("other names", () => {
     clock.pass(RESOLVER_TIMEOUT_MS);
     expect(decode(only(replies))).toMatchObject({ rcode: "SERVFAIL", id: 7 });
     expect(names.pending).toBe(0);
-    sent[1]?.events.onMessage(answering(sent[1].message));
+    sent[1]?.events.onMessage(dnsResponseTo(sent[1].message));
     expect(replies).toHaveLength(1);
   });
 
   test("nobody stands in for a resolver of this host, or one that may have names of its own: it gets the time that it needs", () => {
-    const { ask, sent, replies, clock } = setUp(true, []);
-    ask(question("example.org"), "127.0.0.1");
+    const { send, sent, replies, clock } = setUp(true, []);
+    send(dnsQuery("example.org"), "127.0.0.1");
     clock.pass(2 * RESOLVER_TIMEOUT_MS);
     expect([only(sent).resolver, replies.length]).toEqual(["127.0.0.1", 0]);
   });
 
   test("a resolver that refuses is passed over at once", () => {
-    const { ask, sent } = setUp();
-    ask(question("example.org"));
+    const { send, sent } = setUp();
+    send(dnsQuery("example.org"));
     sent[0]?.events.onFailed();
     expect(sent[1]?.resolver).toBe("10.0.0.2");
   });
 
   test("questions under way are bounded, and the oldest gives way: names that nobody answers keep no other name out", () => {
-    const { ask, sent, replies, names } = setUp();
-    for (let i = 0; i <= FORWARDS_MAX; i++) ask(question(`n${i}.example.org`));
+    const { send, sent, replies, names } = setUp();
+    for (let i = 0; i <= FORWARDS_MAX; i++) send(dnsQuery(`n${i}.example.org`));
     expect(sent.map(({ isClosed }) => isClosed)).toEqual([
       true,
       ...Array(FORWARDS_MAX).fill(false),
@@ -294,12 +294,12 @@ describe("other names", () => {
     const { names } = setUp();
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 600 }), (bytes) => {
-        names.answer(bytes, "udp", "10.0.0.1", () => {});
+        names.handleQuery(bytes, "udp", "10.0.0.1", () => {});
       }),
     );
-    const { ask, sent, replies } = setUp();
-    ask(answering(question("reviews")));
-    ask(Buffer.from("hello"));
+    const { send, sent, replies } = setUp();
+    send(dnsResponseTo(dnsQuery("reviews")));
+    send(Buffer.from("hello"));
     expect([sent.length, replies.length]).toEqual([0, 0]);
   });
 });

@@ -4,8 +4,8 @@ import type { Timers } from "../../base/clock.ts";
 import { labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
 import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { type DnsQuery, parseQuery, writeAnswer } from "../../protocol/dns.ts";
-import { type Forwarders, RESOLVER_TIMEOUT_MS, ResolverExchange } from "./forwarder.ts";
+import { type DnsQuery, parseQuery, writeResponse } from "../../protocol/dns.ts";
+import { DnsExchange, type Forwarders, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { ZoneNames } from "./zone-names.ts";
 
 /** Seconds a program may keep a service's virtual IP. It is stable, so this only says how fast a new or deleted name is seen. */
@@ -14,7 +14,7 @@ export const MESH_NAME_TTL_SECONDS = 5;
  *  asks for names nobody answers delays itself, not the others. */
 export const FORWARDS_MAX = 512;
 /** A resolver that nobody stands in for may take long: it asks others in turn. Programs ask again after 5 s (resolv.conf(5)), and of the next one. */
-export const ALONE_TIMEOUT_MS = 10_000;
+export const SOLE_RESOLVER_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
 const NXDOMAIN = 3;
 
@@ -26,14 +26,14 @@ export interface ServiceAddresses {
 export type ResolveName = (name: string) => ServiceAddresses | "not_ours";
 
 /** May change at any time: it is read at each question. */
-export interface NameServerConfig {
+export interface DnsServerConfig {
   /** Resolvers of other hosts in resolv.conf, in its order: any of them may answer a question to another one. */
-  readonly standIns: readonly string[];
+  readonly fallbackResolvers: readonly string[];
   /** Lower case, without final dot: programs append them to what they are asked for (resolv.conf(5)). */
   readonly searchDomains: readonly string[];
   readonly hasIpv6: boolean;
 }
-export interface NameServerDeps {
+export interface DnsServerDeps {
   readonly resolveName: ResolveName;
   readonly forwarders: Forwarders;
   readonly timers: Timers;
@@ -41,7 +41,7 @@ export interface NameServerDeps {
   randomId(): number;
 }
 
-export interface NameCounts {
+export interface DnsCounts {
   mesh: number;
   forwarded: number;
   /** No resolver answered in time, or too many questions at once. */
@@ -52,15 +52,15 @@ export interface NameCounts {
 
 export type Reply = (message: Uint8Array) => void;
 
-export class NameServer {
-  readonly counts: NameCounts = { mesh: 0, forwarded: 0, failed: 0, ignored: 0 };
-  readonly #config: NameServerConfig;
-  readonly #deps: NameServerDeps;
+export class DnsServer {
+  readonly counts: DnsCounts = { mesh: 0, forwarded: 0, failed: 0, ignored: 0 };
+  readonly #config: DnsServerConfig;
+  readonly #deps: DnsServerDeps;
   readonly #zones: ZoneNames;
   /** In the order they came. */
   readonly #forwards = new Set<{ giveUp(): void }>();
 
-  constructor(config: NameServerConfig, deps: NameServerDeps) {
+  constructor(config: DnsServerConfig, deps: DnsServerDeps) {
     this.#config = config;
     this.#deps = deps;
     this.#zones = new ZoneNames(deps);
@@ -72,23 +72,28 @@ export class NameServer {
 
   /** `asked` is the resolver that the program meant: it is tried first. The bytes are read during the call only; `reply`
    *  follows once, now or later, or never for what is no query or what no resolver answers. */
-  answer(bytes: Uint8Array, transport: "udp" | "tcp", asked: string, reply: Reply): void {
+  handleQuery(
+    bytes: Uint8Array,
+    transport: "udp" | "tcp",
+    originalResolver: string,
+    reply: Reply,
+  ): void {
     const query = parseQuery(bytes, 0, bytes.length);
     const questionEnd = findQuestionEnd(bytes);
     if (questionEnd === undefined) {
       this.counts.ignored++;
       return;
     }
-    const question: Question = {
+    const pending: PendingQuery = {
       bytes: new Uint8Array(bytes),
       ...{ questionEnd, transport, reply },
       query: query.ok ? query.value : undefined,
       // What is no question may be an update of a zone: it is meant for one server.
-      resolvers: query.ok ? this.#order(asked) : [asked],
+      resolvers: query.ok ? this.#order(originalResolver) : [originalResolver],
     };
     const ours = query.ok && query.value.isPlain ? this.#find(query.value.name) : undefined;
-    if (query.ok && ours !== undefined) this.#answerOurs(question, query.value, ours);
-    else this.#forward(question);
+    if (query.ok && ours !== undefined) this.#respondForMeshName(pending, query.value, ours);
+    else this.#forward(pending);
   }
 
   #find(name: string): Found | undefined {
@@ -104,16 +109,20 @@ export class NameServer {
 
   /** Addresses come from the mesh alone, where the name is not another one's. For other records the host's resolver is asked; and a name that has an
    *  address exists, or programs and caches would take "no such name" for an answer about its addresses too (RFC 8020). */
-  #answerOurs(question: Question, query: DnsQuery, { addresses, isAppended }: Found): void {
-    const { transport, reply } = question;
+  #respondForMeshName(
+    pending: PendingQuery,
+    query: DnsQuery,
+    { addresses, isAppended }: Found,
+  ): void {
+    const { transport, reply } = pending;
     const fromMesh = (found: readonly string[]): void => {
       this.counts.mesh++;
-      const answer = {
+      const meshResponse = {
         is: "addresses",
         addresses: found,
         ttlSeconds: MESH_NAME_TTL_SECONDS,
       } as const;
-      reply(writeAnswer(query, answer, transport));
+      reply(writeResponse(query, meshResponse, transport));
     };
     if (query.type === "other") {
       const exists = (message: Uint8Array): void => {
@@ -121,7 +130,7 @@ export class NameServer {
         if (code === NXDOMAIN || (code !== 0 && !isAppended)) fromMesh([]);
         else reply(message);
       };
-      this.#forward({ ...question, reply: exists });
+      this.#forward({ ...pending, reply: exists });
       return;
     }
     const vip6 = this.#config.hasIpv6 ? addresses.vip6 : undefined;
@@ -129,53 +138,56 @@ export class NameServer {
     const found = address === undefined ? [] : [address];
     if (!isAppended) fromMesh(found);
     else
-      this.#zones.ask(query.name, question.resolvers, (inZone) => {
+      this.#zones.check(query.name, pending.resolvers, (inZone) => {
         if (inZone === "absent") fromMesh(found);
-        else this.#forward(question);
+        else this.#forward(pending);
       });
   }
 
-  #order(asked: string): readonly string[] {
-    return [asked, ...this.#config.standIns.filter((resolver) => resolver !== asked)];
+  #order(originalResolver: string): readonly string[] {
+    return [
+      originalResolver,
+      ...this.#config.fallbackResolvers.filter((resolver) => resolver !== originalResolver),
+    ];
   }
 
-  #forward({ bytes, questionEnd, transport, query, resolvers, reply }: Question): void {
+  #forward({ bytes, questionEnd, transport, query, resolvers, reply }: PendingQuery): void {
     const [oldest] = this.#forwards;
     if (this.#forwards.size >= FORWARDS_MAX) oldest?.giveUp();
     const isAlone = resolvers.length === 1;
-    let exchange: ResolverExchange | undefined;
+    let exchange: DnsExchange | undefined;
     const forward = {
       giveUp: (): void => {
         exchange?.cancel();
         this.#forwards.delete(forward);
         this.counts.failed++;
-        if (query !== undefined) reply(writeAnswer(query, { is: "server_failure" }, transport));
+        if (query !== undefined) reply(writeResponse(query, { is: "server_failure" }, transport));
       },
     };
     this.#forwards.add(forward);
-    const ask = (turn: number): void => {
-      const resolver = resolvers[turn];
+    const tryResolver = (index: number): void => {
+      const resolver = resolvers[index];
       if (resolver === undefined) {
         forward.giveUp();
         return;
       }
-      exchange = new ResolverExchange(bytes, questionEnd, this.#deps.randomId(), {
+      exchange = new DnsExchange(bytes, questionEnd, this.#deps.randomId(), {
         timers: this.#deps.timers,
-        timeoutMs: isAlone ? ALONE_TIMEOUT_MS : RESOLVER_TIMEOUT_MS,
-        next: () => ask(turn + 1),
+        timeoutMs: isAlone ? SOLE_RESOLVER_TIMEOUT_MS : RESOLVER_TIMEOUT_MS,
+        next: () => tryResolver(index + 1),
         done: (message) => {
           this.#forwards.delete(forward);
           this.counts.forwarded++;
           reply(message);
         },
       });
-      exchange.begin((events) => this.#deps.forwarders.open(resolver, transport, events));
+      exchange.start((events) => this.#deps.forwarders.open(resolver, transport, events));
     };
-    ask(0);
+    tryResolver(0);
   }
 }
 
-interface Question {
+interface PendingQuery {
   readonly bytes: Uint8Array;
   readonly questionEnd: number;
   readonly transport: "udp" | "tcp";

@@ -1,30 +1,30 @@
 import { expect, test } from "bun:test";
 import { decode, streamDecode, streamEncode } from "dns-packet";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { answering } from "../../../test/support/network/dns-messages.ts";
+import { dnsResponseTo } from "../../../test/support/network/dns-messages.ts";
 import { MemoryFabric } from "../../../test/support/network/memory-network.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { IGNORE, type Stream, type StreamHandler } from "../../base/net/net.ts";
 import { frameForTcp } from "../../protocol/dns.ts";
-import { NameServer } from "./server.ts";
-import { DNS_IDLE_MS, DNS_STREAMS_MAX, forwardOverTcp, NameStreams } from "./tcp-server.ts";
+import { DnsServer } from "./server.ts";
+import { DNS_IDLE_MS, DNS_STREAMS_MAX, DnsTcpServer, forwardOverTcp } from "./tcp-server.ts";
 
 const RESOLVERS = ["10.0.0.1", "10.0.0.2"];
 const REVIEWS = { vip4: "240.240.0.7", vip6: "2001:2::7" };
 
 /** A resolver: one answer to each question, many to a zone transfer, which ends the connection. */
-function answerStream(stream: Stream): void {
+function serveResolver(stream: Stream): void {
   let got = Buffer.alloc(0);
   const onData = (_s: Stream, bytes: Uint8Array, start: number, end: number): void => {
     got = Buffer.concat([got, bytes.subarray(start, end)]);
     if (got.length < 2 || got.length < 2 + got.readUInt16BE(0)) return;
-    const asked = got.subarray(2);
+    const query = got.subarray(2);
     got = Buffer.alloc(0);
-    const isTransfer = decode(asked).questions?.[0]?.type === "AXFR";
-    const answers = Array.from({ length: isTransfer ? 200 : 1 }, () =>
-      frameForTcp(answering(asked)),
+    const isTransfer = decode(query).questions?.[0]?.type === "AXFR";
+    const responses = Array.from({ length: isTransfer ? 200 : 1 }, () =>
+      frameForTcp(dnsResponseTo(query)),
     );
-    const all = Buffer.concat(answers);
+    const all = Buffer.concat(responses);
     for (let at = 0; at < all.length; ) at += stream.write(all, at, all.length);
     if (isTransfer) stream.close();
   };
@@ -36,8 +36,8 @@ function setUpTcp() {
   const fabric = new MemoryFabric({ splits: true }, { clock, random: new SeededRandom(5) });
   const agent = fabric.host("10.0.0.9");
   let id = 1;
-  const names = new NameServer(
-    { standIns: RESOLVERS, searchDomains: [], hasIpv6: true },
+  const names = new DnsServer(
+    { fallbackResolvers: RESOLVERS, searchDomains: [], hasIpv6: true },
     {
       resolveName: (name) => (name === "reviews" ? REVIEWS : "not_ours"),
       timers: clock,
@@ -47,9 +47,9 @@ function setUpTcp() {
       },
     },
   );
-  const streams = new NameStreams({ names, timers: clock, network: agent });
+  const streams = new DnsTcpServer({ names, timers: clock, network: agent });
   fabric.plain.set("10.0.0.9:15053", (stream) => streams.accept(stream, "10.0.0.1"));
-  fabric.plain.set("10.0.0.1:53", answerStream);
+  fabric.plain.set("10.0.0.1:53", serveResolver);
   const received: Buffer[] = [];
   let isClosed = false;
   const app = fabric.host("10.0.0.8").dial(
@@ -102,8 +102,8 @@ test("questions that come in pieces and together are each answered in a frame of
   clock.pass(1_000);
   const first = received();
   const second = first.subarray(2 + first.readUInt16BE(0));
-  const answers = [first, second].map((bytes) => streamDecode(bytes));
-  expect(new Map(answers.map((packet) => [packet.id, packet.answers?.[0]]))).toMatchObject(
+  const responses = [first, second].map((bytes) => streamDecode(bytes));
+  expect(new Map(responses.map((packet) => [packet.id, packet.answers?.[0]]))).toMatchObject(
     new Map([
       [1, { name: "example.org", data: "192.0.2.1" }],
       [2, { name: "reviews", data: "240.240.0.7" }],
@@ -129,11 +129,11 @@ test("connections that ask nothing keep no question out", () => {
   for (let i = 0; i < 2 * DNS_STREAMS_MAX; i++) dial(IGNORE);
   clock.pass(100);
   expect(streams.open).toBe(DNS_STREAMS_MAX);
-  let answer = Buffer.alloc(0);
+  let response = Buffer.alloc(0);
   const app = dial({
     ...IGNORE,
     onData: (_stream, bytes, start, end) => {
-      answer = Buffer.concat([answer, bytes.subarray(start, end)]);
+      response = Buffer.concat([response, bytes.subarray(start, end)]);
     },
   });
   clock.until(() => app.isOpen);
@@ -142,7 +142,7 @@ test("connections that ask nothing keep no question out", () => {
   for (let at = 0; at < question.length; clock.pass(5))
     at += app.write(question, at, question.length);
   clock.pass(1_000);
-  expect(streamDecode(answer).answers).toMatchObject([{ data: "240.240.0.7" }]);
+  expect(streamDecode(response).answers).toMatchObject([{ data: "240.240.0.7" }]);
 });
 
 test("a connection that asks nothing is cut", () => {

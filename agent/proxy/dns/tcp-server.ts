@@ -9,28 +9,28 @@ import {
   readTcpFrame,
 } from "../../protocol/dns.ts";
 import type { Forward, ForwardEvents } from "./forwarder.ts";
-import { relayNames } from "./relay.ts";
-import type { NameServer } from "./server.ts";
+import { relayDns } from "./relay.ts";
+import type { DnsServer } from "./server.ts";
 
 /** A client that asks nothing, or takes no answer, for this long is cut. */
 export const DNS_IDLE_MS = 10_000;
 /** Questions one connection may have open; then it is not read until some are answered. */
-const OPEN_QUESTIONS_MAX = 16;
+const PENDING_QUERIES_MAX = 16;
 /** Connections at once, over all programs of the host. One more ends the oldest that waits for no answer. */
 export const DNS_STREAMS_MAX = 128;
 
-export interface NameStreamsDeps {
-  readonly names: NameServer;
+export interface DnsTcpServerDeps {
+  readonly names: DnsServer;
   readonly timers: Timers;
   readonly network: Pick<Network, "dial">;
 }
 
-export class NameStreams {
-  readonly #deps: NameStreamsDeps;
+export class DnsTcpServer {
+  readonly #deps: DnsTcpServerDeps;
   /** In the order they came. */
-  readonly #open = new Set<NameStream>();
+  readonly #open = new Set<DnsTcpConnection>();
 
-  constructor(deps: NameStreamsDeps) {
+  constructor(deps: DnsTcpServerDeps) {
     this.#deps = deps;
   }
 
@@ -39,17 +39,19 @@ export class NameStreams {
   }
 
   /** `asked` is the resolver that the connection was going to; undefined: nothing redirected it here, so it is cut. */
-  accept(stream: Stream, asked: string | undefined): void {
-    if (asked === undefined || !this.#makeRoom()) {
+  accept(stream: Stream, originalResolver: string | undefined): void {
+    if (originalResolver === undefined || !this.#freeCapacity()) {
       stream.reset();
       return;
     }
-    const one: NameStream = new NameStream(stream, asked, this.#deps, () => this.#open.delete(one));
+    const one: DnsTcpConnection = new DnsTcpConnection(stream, originalResolver, this.#deps, () =>
+      this.#open.delete(one),
+    );
     this.#open.add(one);
     stream.handler = one;
   }
 
-  #makeRoom(): boolean {
+  #freeCapacity(): boolean {
     if (this.#open.size < DNS_STREAMS_MAX) return true;
     for (const one of this.#open) {
       if (one.isAwaited) continue;
@@ -60,32 +62,37 @@ export class NameStreams {
   }
 }
 
-class NameStream implements StreamHandler {
+class DnsTcpConnection implements StreamHandler {
   readonly #stream: Stream;
-  readonly #asked: string;
-  readonly #deps: NameStreamsDeps;
-  readonly #onOver: () => void;
+  readonly #originalResolver: string;
+  readonly #deps: DnsTcpServerDeps;
+  readonly #onClosed: () => void;
   #received = new Uint8Array(0);
   readonly #unsent: Uint8Array[] = [];
-  #questions = 0;
-  #isOver = false;
+  #pendingQueries = 0;
+  #isDone = false;
   #hasEnded = false;
   /** What comes next is not for us, but for the resolver. */
-  #isHeld = false;
+  #isRelayPending = false;
   #isRelayed = false;
   #idle: Timer | undefined;
 
-  constructor(stream: Stream, asked: string, deps: NameStreamsDeps, onOver: () => void) {
+  constructor(
+    stream: Stream,
+    originalResolver: string,
+    deps: DnsTcpServerDeps,
+    onClosed: () => void,
+  ) {
     this.#stream = stream;
-    this.#asked = asked;
+    this.#originalResolver = originalResolver;
     this.#deps = deps;
-    this.#onOver = onOver;
+    this.#onClosed = onClosed;
     this.#touch();
   }
 
   /** Its client waits for an answer. */
   get isAwaited(): boolean {
-    return this.#questions > 0 || this.#isRelayed;
+    return this.#pendingQueries > 0 || this.#isRelayed;
   }
 
   onOpen(): void {}
@@ -100,7 +107,7 @@ class NameStream implements StreamHandler {
   }
 
   #readFrames(): void {
-    while (!this.#isOver && this.#questions < OPEN_QUESTIONS_MAX) {
+    while (!this.#isDone && this.#pendingQueries < PENDING_QUERIES_MAX) {
       const frame = readTcpFrame(this.#received, 0, this.#received.length);
       if (!frame.ok && frame.error === "malformed") {
         this.cut();
@@ -119,48 +126,50 @@ class NameStream implements StreamHandler {
   /** False: it is for the resolver, and so is all that follows. Empty: it is too long for a question. */
   #take(query: Uint8Array): boolean {
     if (query.length > 0 && isPlainQuery(query)) {
-      this.#questions++;
-      this.#deps.names.answer(query, "tcp", this.#asked, (message) => this.#answered(message));
+      this.#pendingQueries++;
+      this.#deps.names.handleQuery(query, "tcp", this.#originalResolver, (message) =>
+        this.#onResponse(message),
+      );
       return true;
     }
     // What was asked before is answered first.
-    this.#isHeld = this.#questions > 0 || this.#unsent.length > 0;
-    if (this.#isHeld) this.#stream.pause();
+    this.#isRelayPending = this.#pendingQueries > 0 || this.#unsent.length > 0;
+    if (this.#isRelayPending) this.#stream.pause();
     else this.#relay();
     return false;
   }
 
-  #answered(message: Uint8Array): void {
-    if (this.#isOver) return;
-    this.#questions--;
+  #onResponse(message: Uint8Array): void {
+    if (this.#isDone) return;
+    this.#pendingQueries--;
     this.#touch();
     this.#unsent.push(frameForTcp(message));
     this.#flush();
     // Not from inside our own loop over frames: that one goes on by itself.
-    if (this.#questions === OPEN_QUESTIONS_MAX - 1) this.#readFrames();
+    if (this.#pendingQueries === PENDING_QUERIES_MAX - 1) this.#readFrames();
   }
 
   #relay(): void {
     this.#idle?.cancel();
-    this.#isHeld = false;
+    this.#isRelayPending = false;
     this.#isRelayed = true;
-    const from = { resolver: this.#asked, received: this.#received };
-    relayNames(this.#deps.network, this.#stream, from, () => this.#end());
+    const from = { resolver: this.#originalResolver, received: this.#received };
+    relayDns(this.#deps.network, this.#stream, from, () => this.#end());
   }
 
   #flush(): void {
     for (;;) {
       const first = this.#unsent[0];
       if (first === undefined) break;
-      const taken = this.#stream.write(first, 0, first.length);
-      if (taken < first.length) {
-        this.#unsent[0] = first.subarray(taken);
+      const count = this.#stream.write(first, 0, first.length);
+      if (count < first.length) {
+        this.#unsent[0] = first.subarray(count);
         return;
       }
       this.#unsent.shift();
     }
-    if (this.#questions > 0) return;
-    if (this.#isHeld) this.#relay();
+    if (this.#pendingQueries > 0) return;
+    if (this.#isRelayPending) this.#relay();
     else if (this.#hasEnded) this.#close();
   }
 
@@ -170,7 +179,7 @@ class NameStream implements StreamHandler {
 
   onEnd(): void {
     this.#hasEnded = true;
-    if (this.#questions === 0 && this.#unsent.length === 0) this.#close();
+    if (this.#pendingQueries === 0 && this.#unsent.length === 0) this.#close();
   }
 
   onClose(): void {
@@ -193,10 +202,10 @@ class NameStream implements StreamHandler {
   }
 
   #end(): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isDone) return;
+    this.#isDone = true;
     this.#idle?.cancel();
-    this.#onOver();
+    this.#onClosed();
   }
 }
 
@@ -211,12 +220,12 @@ export function forwardOverTcp(network: Network, resolver: string, events: Forwa
 }
 
 /** An answer's length field says at most this. */
-const ANSWER_BYTES_MAX = 65_535 + 2;
+const RESPONSE_BYTES_MAX = 65_535 + 2;
 
 class ForwardStream implements StreamHandler {
   readonly #events: ForwardEvents;
   #unsent = new Uint8Array(0);
-  readonly #answer = new Uint8Array(ANSWER_BYTES_MAX);
+  readonly #response = new Uint8Array(RESPONSE_BYTES_MAX);
   #length = 0;
 
   constructor(events: ForwardEvents) {
@@ -229,8 +238,8 @@ class ForwardStream implements StreamHandler {
   }
 
   #flush(stream: Stream): void {
-    const taken = stream.write(this.#unsent, 0, this.#unsent.length);
-    this.#unsent = this.#unsent.slice(taken);
+    const count = stream.write(this.#unsent, 0, this.#unsent.length);
+    this.#unsent = this.#unsent.slice(count);
   }
 
   onOpen(stream: Stream): void {
@@ -242,12 +251,12 @@ class ForwardStream implements StreamHandler {
   }
 
   onData(_stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    const taken = Math.min(end - start, ANSWER_BYTES_MAX - this.#length);
-    this.#answer.set(bytes.subarray(start, start + taken), this.#length);
-    this.#length += taken;
+    const count = Math.min(end - start, RESPONSE_BYTES_MAX - this.#length);
+    this.#response.set(bytes.subarray(start, start + count), this.#length);
+    this.#length += count;
     if (this.#length < 2) return;
-    const wanted = ((this.#answer[0] as number) << 8) | (this.#answer[1] as number);
-    if (this.#length >= 2 + wanted) this.#events.onMessage(this.#answer.subarray(2, 2 + wanted));
+    const wanted = ((this.#response[0] as number) << 8) | (this.#response[1] as number);
+    if (this.#length >= 2 + wanted) this.#events.onMessage(this.#response.subarray(2, 2 + wanted));
   }
 
   onEnd(stream: Stream): void {

@@ -3,15 +3,15 @@ import { type LookupDeps, type LookupOutcome, lookUp } from "./lookup.ts";
 
 /** How long what was found is taken for true: programs ask for A and AAAA, and often again. */
 export const ZONE_NAME_MS = 10_000;
-const REMEMBERED_MAX = 1_024;
+const CACHED_MAX = 1_024;
 const FAMILIES: readonly AddressType[] = ["A", "AAAA"];
 
 /** `unknown`: no resolver can say. */
 export type InZone = "present" | "absent" | "unknown";
 
 interface Known {
-  answer: InZone | undefined;
-  readonly waiting: ((answer: InZone) => void)[];
+  result: InZone | undefined;
+  readonly waiting: ((result: InZone) => void)[];
 }
 
 export class ZoneNames {
@@ -23,30 +23,30 @@ export class ZoneNames {
   }
 
   /** `done` is called once, later or at once. */
-  ask(name: string, resolvers: readonly string[], done: (answer: InZone) => void): void {
+  check(name: string, resolvers: readonly string[], done: (result: InZone) => void): void {
     const key = `${name} ${resolvers.join()}`;
     const known = this.#known.get(key);
-    if (known?.answer !== undefined) {
-      done(known.answer);
+    if (known?.result !== undefined) {
+      done(known.result);
       return;
     }
     if (known !== undefined) {
       known.waiting.push(done);
       return;
     }
-    const asked: Known = { answer: undefined, waiting: [done] };
-    if (this.#known.size >= REMEMBERED_MAX) this.#known.clear(); // who waits is told all the same
-    this.#known.set(key, asked);
-    this.#find(name, resolvers, (answer) => {
-      asked.answer = answer;
-      this.#deps.timers.after(answer === "unknown" ? 0 : ZONE_NAME_MS, () => {
-        if (this.#known.get(key) === asked) this.#known.delete(key);
+    const entry: Known = { result: undefined, waiting: [done] };
+    if (this.#known.size >= CACHED_MAX) this.#known.clear(); // who waits is told all the same
+    this.#known.set(key, entry);
+    this.#find(name, resolvers, (result) => {
+      entry.result = result;
+      this.#deps.timers.after(result === "unknown" ? 0 : ZONE_NAME_MS, () => {
+        if (this.#known.get(key) === entry) this.#known.delete(key);
       });
-      for (const tell of asked.waiting.splice(0)) tell(answer);
+      for (const callback of entry.waiting.splice(0)) callback(result);
     });
   }
 
-  #find(name: string, resolvers: readonly string[], done: (answer: InZone) => void): void {
+  #find(name: string, resolvers: readonly string[], done: (result: InZone) => void): void {
     this.#addressesOf([name], resolvers, ([own]) => {
       if (own === undefined || own.length === 0) {
         done(own === undefined ? "unknown" : "absent");

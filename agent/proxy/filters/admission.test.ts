@@ -1,6 +1,6 @@
 // What policies ask of the way a request came: from the bytes of its head, and from the address that was dialled.
 import { expect, test } from "bun:test";
-import { answering, app, ask, ok } from "../../../test/support/http/http-conversation.ts";
+import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
 import type { InboundPort } from "../../policy/local-workload.ts";
@@ -18,10 +18,10 @@ function isDenied(
   mesh.swapServer(serverWith(port, { authorization: { deny, allow: [] } }));
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const head = ["GET / HTTP/1.1", "host: Server", ...fields, "", ""].join("\r\n");
-  return ask(mesh, head).startsWith("HTTP/1.1 403 ");
+  return sendRequest(mesh, head).startsWith("HTTP/1.1 403 ");
 }
 
 test("lines of one field are one value, joined by a comma without a space", () => {

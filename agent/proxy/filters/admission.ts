@@ -1,10 +1,15 @@
 // What stands between a caller and a local workload's app. agent/proxy/filters/chain.ts says in which order.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
-import type { Asked, ReachedPort } from "../../policy/authz/attributes.ts";
-import { authorizeRequest, isAskedAbout, isOpen, isWatched } from "../../policy/authz/authorize.ts";
+import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
+import {
+  authorizeRequest,
+  hasAuditOrDryRun,
+  isOpen,
+  needsExtAuthz,
+} from "../../policy/authz/authorize.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
-import type { Authority } from "../../policy/ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../../policy/ext-authz-provider.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { HeaderField } from "../../policy/routing.ts";
 import { type Field, fieldsOf } from "../../protocol/ext-authz/check.ts";
@@ -12,10 +17,10 @@ import type { RequestHead } from "../../protocol/http1/head.ts";
 import { traceFieldsOf } from "../../protocol/trace-headers.ts";
 import type { Share } from "../../resilience/fair-shares.ts";
 import {
-  arrivesUnproven,
   byPeerAuthentication,
   deniedAt,
   type Inbound,
+  violatesStrictMtls,
 } from "../context/arrival.ts";
 import {
   CLIENT_CERTIFICATE,
@@ -23,24 +28,27 @@ import {
   clientOf,
   isGateway,
 } from "../context/identity-headers.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import type { Held } from "../http/paused-request.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import type { Pause } from "../http/paused-request.ts";
 import { DECISION_FIELD, withDecision } from "../http/request/denial.ts";
-import { answerOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import type { AdmissionSteps } from "./chain.ts";
-import { hadTurn, noTurn, turnOf } from "./concurrency-limit.ts";
-import { bodyFor, WantedBody } from "./ext-authz/body.ts";
-import { allowedIn, type OutsideQuestion, questionIn, wasAsked } from "./ext-authz/client.ts";
+import { hasQueued, queueTimeoutReply, ticketFor } from "./concurrency-limit.ts";
+import { BufferedBody, bodyFor } from "./ext-authz/body.ts";
+import { allowedIn, type ExtAuthzCheck, lastCheckIn, wasChecked } from "./ext-authz/client.ts";
 import { amendedFields, amendedTarget, amendedView, asRead } from "./ext-authz/mutations.ts";
-import { type EndUsers, refusalOf } from "./jwt.ts";
+import { type JwtFilter, jwtRejection } from "./jwt.ts";
 import { RateLimiter } from "./rate-limit.ts";
 
 /** Undefined, as it is for most: nothing to ask. */
-export function limiterOf(plane: Plane, { view, at, workload }: Inbound): RateLimiter | undefined {
+export function limiterOf(
+  proxy: ProxyContext,
+  { view, at, workload }: Inbound,
+): RateLimiter | undefined {
   const { rateLimits } = workload;
   if (rateLimits === undefined) return undefined;
-  return view.limiter(at.workload, () => new RateLimiter(rateLimits, plane.deps));
+  return view.limiter(at.workload, () => new RateLimiter(rateLimits, proxy.deps));
 }
 
 /** Clients of one proxy whose shares are remembered. */
@@ -48,7 +56,7 @@ const CLIENTS_MAX = 1_024;
 
 /** Of one caller to one port, by one snapshot. */
 export class Admission implements AdmissionSteps {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #inbound: Inbound;
   readonly #caller: Caller;
   /** What tells the client of the request at hand from others that share some room. */
@@ -61,25 +69,25 @@ export class Admission implements AdmissionSteps {
   share: Share | undefined;
   /** By client. A request that waits is in one, and later ones of its client queue behind it. */
   readonly #shares = new Map<string, Share>();
-  readonly #isUnproven: boolean;
+  readonly #violatesStrictMtls: boolean;
   /** Of all callers. Undefined: no rule looks for tokens. */
-  readonly #allUsers: EndUsers | undefined;
+  readonly #allUsers: JwtFilter | undefined;
   /** By the rules that hold for the request at hand. */
-  #users: EndUsers | undefined;
+  #users: JwtFilter | undefined;
 
-  constructor(plane: Plane, inbound: Inbound, caller: Caller) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
+    this.#proxy = proxy;
     this.#inbound = inbound;
     this.#caller = caller;
     this.#callerKey = caller.identity ?? networkOf(caller.address);
     this.#reached = inbound.reached;
-    this.#limiter = limiterOf(plane, inbound);
+    this.#limiter = limiterOf(proxy, inbound);
     this.share = this.#shareOf(this.#callerKey);
     this.#isProxied =
       inbound.reached.trustedProxies !== undefined &&
       (caller.identity === undefined || isGateway(inbound, caller));
-    this.#isUnproven = arrivesUnproven(caller, inbound.at.port);
-    this.#allUsers = plane.endUsers.of(inbound.workload.tokenRules);
+    this.#violatesStrictMtls = violatesStrictMtls(caller, inbound.at.port);
+    this.#allUsers = proxy.endUsers.of(inbound.workload.tokenRules);
   }
 
   #shareOf(key: string): Share | undefined {
@@ -87,7 +95,7 @@ export class Admission implements AdmissionSteps {
     if (concurrencyLimit === undefined) return undefined;
     const known = this.#shares.get(key);
     if (known !== undefined) return known;
-    const share = this.#plane.shares.of(concurrencyLimit, this.#caller, key);
+    const share = this.#proxy.shares.of(concurrencyLimit, this.#caller, key);
     if (this.#shares.size >= CLIENTS_MAX) this.#shares.clear();
     this.#shares.set(key, share);
     return share;
@@ -98,88 +106,92 @@ export class Admission implements AdmissionSteps {
     return this.#isProxied ? this.#callerKey : undefined;
   }
 
-  #meetClient(request: RequestView): void {
+  #identifyClient(request: RequestView): void {
     if (!this.#isProxied) return;
-    const asked = { caller: this.#caller, destination: this.#reached, request };
-    this.#callerKey = networkOf(clientAddress(asked));
+    const attributes = { caller: this.#caller, destination: this.#reached, request };
+    this.#callerKey = networkOf(clientAddress(attributes));
     this.share = this.#shareOf(this.#callerKey);
   }
 
-  authenticate(request: RequestView, held: Held | undefined): LocalAnswer | Held | undefined {
-    const { headView } = this.#plane;
-    this.#meetClient(request);
+  authenticate(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
+    const { headView } = this.#proxy;
+    this.#identifyClient(request);
     // A tunnel keeps the user that it began with.
-    if (request === headView) headView.know(undefined, undefined);
-    if (this.#isUnproven)
-      return this.#denied(answerOf(FAILURES.denied), byPeerAuthentication(this.#inbound), request);
+    if (request === headView) headView.setUser(undefined, undefined);
+    if (this.#violatesStrictMtls)
+      return this.#denied(
+        localReply(FAILURES.denied),
+        byPeerAuthentication(this.#inbound),
+        request,
+      );
     this.#users = this.#allUsers?.for(this.#reached, request.authority);
     if (this.#users === undefined || request !== headView) return undefined;
-    const wallMs = this.#plane.deps.clock.wallMs();
-    const found = this.#users.admit(headView, wallMs, held, this.#callerKey);
+    const wallMs = this.#proxy.deps.clock.wallMs();
+    const found = this.#users.admit(headView, wallMs, pause, this.#callerKey);
     if (found?.is !== "refused") return found;
     const why = { cause: "authentication", by: found.reason } as const;
-    return this.#denied(refusalOf(found, headView), why, request);
+    return this.#denied(jwtRejection(found, headView), why, request);
   }
 
   /** The request goes on to the app: without its tokens, unless they are to be forwarded. */
   release(head: RequestHead): void {
-    this.#users?.cutTokens(head, this.#plane.deps.clock.wallMs());
+    this.#users?.stripTokens(head, this.#proxy.deps.clock.wallMs());
   }
 
-  askOutside(request: RequestView, held: Held | undefined): LocalAnswer | Held | undefined {
-    const { outside } = this.#inbound.workload.authorization;
-    if (outside === undefined) return undefined;
-    const answered = questionIn(held);
+  checkExtAuthz(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
+    const { outside: extAuthz } = this.#inbound.workload.authorization;
+    if (extAuthz === undefined) return undefined;
+    const finished = lastCheckIn(pause);
     // The policy that asked may be gone since.
-    const isWanted = outside.some(({ authority }) => authority.name === answered?.authority.name);
+    const isWanted = extAuthz.some(({ provider }) => provider.name === finished?.provider.name);
     const stopped =
-      answered && isWanted ? this.#judge(answered, request, answered === held) : undefined;
+      finished && isWanted ? this.#evaluateCheck(finished, request, finished === pause) : undefined;
     if (stopped !== undefined) return stopped;
-    for (const rules of outside) {
-      const { authority } = rules;
-      if (wasAsked(authority, held)) continue;
-      const seen = amendedView(request, allowedIn(held, authority.name));
-      const asked = this.#askedAbout(seen);
-      if (!isAskedAbout(rules, asked)) continue;
-      return this.#wantBody(authority, request, held) ?? this.#ask(authority, held);
+    for (const rules of extAuthz) {
+      const { provider } = rules;
+      if (wasChecked(provider, pause)) continue;
+      const seen = amendedView(request, allowedIn(pause, provider.name));
+      const attributes = this.#attributesOf(seen);
+      if (!needsExtAuthz(rules, attributes)) continue;
+      return this.#bufferBody(provider, request, pause) ?? this.#startCheck(provider, pause);
     }
     return undefined;
   }
 
   /** Undefined: the authority can be asked. */
-  #wantBody(
-    authority: Authority,
+  #bufferBody(
+    provider: ExtAuthzProvider,
     request: RequestView,
-    held: Held | undefined,
-  ): LocalAnswer | Held | undefined {
-    const { context } = this.#plane;
+    pause: Pause | undefined,
+  ): LocalReply | Pause | undefined {
+    const { context } = this.#proxy;
     const { bodyKind, contentLength } = context.requestHead;
-    if (authority.body === undefined || bodyKind === "none") return undefined;
-    const { bytesMax, allowsPartial } = authority.body;
-    const wanted = bodyFor(authority, held);
+    if (provider.body === undefined || bodyKind === "none") return undefined;
+    const { bytesMax, allowsPartial } = provider.body;
+    const wanted = bodyFor(provider, pause);
     if (!allowsPartial && (wanted?.state === "longer" || contentLength > bytesMax)) {
-      const by = `outside_too_long ${authority.name}`;
+      const by = `outside_too_long ${provider.name}`;
       return this.#denied(
-        answerOf(FAILURES.outside_too_long),
+        localReply(FAILURES.ext_authz_too_long),
         { cause: "connection", by },
         request,
       );
     }
-    if (wanted === undefined) return new WantedBody(authority, context.requestHead, held);
-    if (wanted.state === "overflow") return answerOf(FAILURES.too_many_held);
-    return wanted.state === "coming" ? answerOf(FAILURES.body_timeout) : undefined;
+    if (wanted === undefined) return new BufferedBody(provider, context.requestHead, pause);
+    if (wanted.state === "overflow") return localReply(FAILURES.too_many_paused);
+    return wanted.state === "coming" ? localReply(FAILURES.body_timeout) : undefined;
   }
 
-  #ask(authority: Authority, held: Held | undefined): OutsideQuestion {
-    const wanted = bodyFor(authority, held);
-    const { outside, context, deps } = this.#plane;
+  #startCheck(provider: ExtAuthzProvider, pause: Pause | undefined): ExtAuthzCheck {
+    const wanted = bodyFor(provider, pause);
+    const { extAuthz, context, deps } = this.#proxy;
     const { at, workload } = this.#inbound;
     const head = context.requestHead;
     const target = this.#users?.targetWithoutTokens(head, deps.clock.wallMs()) ?? head.target;
     const check = {
       head,
-      target: amendedTarget(target, allowedIn(held, authority.name)),
-      fields: this.#fieldsShownTo(authority, held),
+      target: amendedTarget(target, allowedIn(pause, provider.name)),
+      fields: this.#fieldsForProvider(provider, pause),
       source: { address: this.#caller.address, port: 0, identity: this.#caller.identity },
       destination: { ...this.#reached, identity: workload.identity },
       wallMs: deps.clock.wallMs(),
@@ -188,16 +200,16 @@ export class Admission implements AdmissionSteps {
       body: wanted && {
         content: wanted.content,
         isPartial: wanted.state === "longer",
-        isRaw: authority.body?.isRaw === true,
+        isRaw: provider.body?.isRaw === true,
       },
     };
-    const before = wanted === undefined ? held : wanted.before; // the body is not kept any longer
-    return outside.ask(authority, check, at.workload, before);
+    const before = wanted === undefined ? pause : wanted.before; // the body is not kept any longer
+    return extAuthz.createCheck(provider, check, at.workload, before);
   }
 
   /** What the app would get if nobody else were asked. */
-  #fieldsShownTo({ name }: Authority, held: Held | undefined): readonly Field[] {
-    const { head, added } = this.#plane.headView;
+  #fieldsForProvider({ name }: ExtAuthzProvider, pause: Pause | undefined): readonly Field[] {
+    const { head, added } = this.#proxy.headView;
     const isForwarded = head.find("x-forwarded-for") >= 0;
     // At a port of the agent's own; callerFields() has that of an app's client.
     const certificate =
@@ -208,48 +220,48 @@ export class Admission implements AdmissionSteps {
       ...(certificate === undefined ? [] : [[CLIENT_CERTIFICATE, certificate] as const]),
     ];
     const fields = [...fieldsOf(head), ...[...own, ...(added?.fields ?? [])].map(asRead)];
-    return amendedFields(fields, allowedIn(held, name));
+    return amendedFields(fields, allowedIn(pause, name));
   }
 
   /** Undefined: it let the request pass, or has failed and fails open. `isNew`: the request has not waited for anything else since. */
-  #judge(
-    { authority, answer, isUndoable }: OutsideQuestion,
+  #evaluateCheck(
+    { provider, result: reply, isUnenforceable: isUndoable }: ExtAuthzCheck,
     request: RequestView,
     isNew: boolean,
-  ): LocalAnswer | undefined {
-    if (isNew) this.#plane.outside.tell(authority, answer);
-    if (!answer.ok) {
-      if (authority.failsOpen && !isUndoable) return undefined;
-      const failed = { ...answerOf(FAILURES.outside_failed), status: authority.statusOnError };
+  ): LocalReply | undefined {
+    if (isNew) this.#proxy.extAuthz.recordResult(provider, reply);
+    if (!reply.ok) {
+      if (provider.failsOpen && !isUndoable) return undefined;
+      const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
       return this.#denied(
         failed,
-        { cause: "connection", by: `outside_failed ${authority.name}` },
+        { cause: "connection", by: `outside_failed ${provider.name}` },
         request,
       );
     }
-    if (answer.value.is === "allowed") return undefined;
-    const { status, body, fields } = answer.value;
-    const why = { cause: "connection", by: `outside_denied ${authority.name}` } as const;
-    const decision = this.#note(why, request);
-    const denied = { ...answerOf(FAILURES.outside_denied), status, body, decision };
+    if (reply.value.is === "allowed") return undefined;
+    const { status, body, fields } = reply.value;
+    const why = { cause: "connection", by: `outside_denied ${provider.name}` } as const;
+    const decision = this.#recordDenial(why, request);
+    const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
     return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
   }
 
-  changed(request: RequestView, held: Held): RequestView {
-    return amendedView(request, allowedIn(held));
+  withMutations(request: RequestView, pause: Pause): RequestView {
+    return amendedView(request, allowedIn(pause));
   }
 
-  watch(request: RequestView, held: Held | undefined): void {
+  audit(request: RequestView, pause: Pause | undefined): void {
     const { workload } = this.#inbound;
-    if (!isWatched(workload.authorization) || hadTurn(held)) return;
-    this.#plane.policyLog.note(workload, this.#askedAbout(request));
+    if (!hasAuditOrDryRun(workload.authorization) || hasQueued(pause)) return;
+    this.#proxy.policyLog.record(workload, this.#attributesOf(request));
   }
 
-  watchTunnel(request: RequestView): void {
-    this.#plane.policyLog.noteTunnel(this.#inbound.workload, this.#askedAbout(request));
+  auditTunnel(request: RequestView): void {
+    this.#proxy.policyLog.recordTunnel(this.#inbound.workload, this.#attributesOf(request));
   }
 
-  authorize(request: RequestView): LocalAnswer | undefined {
+  authorize(request: RequestView): LocalReply | undefined {
     const { workload, serverName } = this.#inbound;
     const { authorization } = workload;
     if (isOpen(authorization)) return undefined;
@@ -266,61 +278,57 @@ export class Admission implements AdmissionSteps {
       workload: `${workload.namespace}/${workload.name}`,
       port: `${this.#reached.port}`,
     };
-    this.#plane.deps.metrics.counter("ironmesh_requests_denied_total", labels).add();
+    this.#proxy.deps.metrics.counter("ironmesh_requests_denied_total", labels).add();
     return this.#denied(deniedBy(policy, reason), { cause: "authorization", by: policy }, request);
   }
 
-  limit(request: RequestView, held: Held | undefined): LocalAnswer | Held | undefined {
+  limit(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
     // Who waits for his turn was counted when he came.
-    const refusal = hadTurn(held) ? undefined : this.#rateLimited(request);
-    return refusal ?? (this.share && this.#queue(this.share, request, held));
+    const refusal = hasQueued(pause) ? undefined : this.#rateLimited(request);
+    return refusal ?? (this.share && this.#queue(this.share, request, pause));
   }
 
   #queue(
     share: Share,
     request: RequestView,
-    held: Held | undefined,
-  ): LocalAnswer | Held | undefined {
-    const turn = turnOf(share, request, held);
-    if (turn !== "refused") return turn;
+    pause: Pause | undefined,
+  ): LocalReply | Pause | undefined {
+    const ticket = ticketFor(share, request, pause);
+    if (ticket !== "refused") return ticket;
     const by = this.#inbound.workload.concurrencyLimit?.name ?? "";
-    this.#plane.deps.metrics.counter("ironmesh_concurrency_limited_total", { limit: by }).add();
-    return this.#denied(noTurn(share, by), { cause: "concurrency", by }, request);
+    this.#proxy.deps.metrics.counter("ironmesh_concurrency_limited_total", { limit: by }).add();
+    return this.#denied(queueTimeoutReply(share, by), { cause: "concurrency", by }, request);
   }
 
-  #rateLimited(request: RequestView): LocalAnswer | undefined {
+  #rateLimited(request: RequestView): LocalReply | undefined {
     const limiter = this.#limiter;
     if (limiter === undefined) return undefined;
-    const { recentMs } = this.#plane.context;
+    const { recentMs } = this.#proxy.context;
     const refusal = limiter.refusalOf(this.#caller, this.#reached, request, recentMs);
     return (
       refusal && this.#denied(refusal, { cause: "rate_limit", by: limiter.refusedBy }, request)
     );
   }
 
-  #denied(
-    answer: LocalAnswer,
-    why: Pick<Denial, "cause" | "by">,
-    request: RequestView,
-  ): LocalAnswer {
-    return withDecision(answer, this.#note(why, request));
+  #denied(reply: LocalReply, why: Pick<Denial, "cause" | "by">, request: RequestView): LocalReply {
+    return withDecision(reply, this.#recordDenial(why, request));
   }
 
-  #askedAbout(request: RequestView): Asked & { readonly request: RequestView } {
+  #attributesOf(request: RequestView): AuthzInput & { readonly request: RequestView } {
     const { serverName } = this.#inbound;
     return { caller: this.#caller, destination: this.#reached, request, serverName };
   }
 
-  #note(why: Pick<Denial, "cause" | "by">, request: RequestView): string {
+  #recordDenial(why: Pick<Denial, "cause" | "by">, request: RequestView): string {
     const { serverName } = this.#inbound;
     const about = { ...deniedAt(this.#inbound), caller: this.#caller, request, serverName };
-    return this.#plane.deps.decisions.note({ ...why, ...about });
+    return this.#proxy.deps.decisions.record({ ...why, ...about });
   }
 }
 
-function deniedBy(policy: string, reason: string): LocalAnswer {
+function deniedBy(policy: string, reason: string): LocalReply {
   return {
-    ...answerOf(FAILURES.denied, [["x-ironmesh-policy", policy]]),
+    ...localReply(FAILURES.denied, [["x-ironmesh-policy", policy]]),
     details: `rbac_access_denied_matched_policy[${policy}]`,
     body: `${FAILURES.denied.body} (${policy}: ${reason})\n`,
   };

@@ -11,7 +11,7 @@ import {
 } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
 
-const ANSWER_MS = 100;
+const RESPONSE_MS = 100;
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";
 const LIMIT: ConcurrencyLimit = {
   name: "default/server",
@@ -23,7 +23,7 @@ const LIMIT: ConcurrencyLimit = {
   places: Array.from({ length: 16 }, (_, i) => 505 + 5 * i),
 };
 /** So that no two callers of a test come to the same one. */
-const MANY_PLACES = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
+const MANY_SLOTS = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
 
 /** The app answers each request after ANSWER_MS, however many there are. `most`: that it saw at once. */
 function serving(limit: Partial<ConcurrencyLimit> = {}) {
@@ -34,7 +34,7 @@ function serving(limit: Partial<ConcurrencyLimit> = {}) {
     if (!end.text.endsWith("\r\n\r\n")) return undefined;
     const isSlow = end.take().startsWith("GET /slow ");
     seen.most = Math.max(seen.most, ++seen.now);
-    mesh.clock.after(isSlow ? 30 * ANSWER_MS : ANSWER_MS, () => {
+    mesh.clock.after(isSlow ? 30 * RESPONSE_MS : RESPONSE_MS, () => {
       seen.now--;
       end.send(ok());
     });
@@ -44,7 +44,7 @@ function serving(limit: Partial<ConcurrencyLimit> = {}) {
 }
 
 /** Asks once, on a connection of its own: in plaintext from that address, or as the mesh's client. */
-function ask(mesh: MeshFixture, from?: string, text = GET): TextEnd {
+function send(mesh: MeshFixture, from?: string, text = GET): TextEnd {
   const end = new TextEnd();
   if (from === undefined) end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));
   else
@@ -52,44 +52,48 @@ function ask(mesh: MeshFixture, from?: string, text = GET): TextEnd {
   end.send(text);
   return end;
 }
-const isAnswered = (end: TextEnd): boolean => end.text.startsWith("HTTP/1.1 200 ");
+const isServed = (end: TextEnd): boolean => end.text.startsWith("HTTP/1.1 200 ");
 
 test("the app gets no more at once than it may, and everybody is answered in the end", () => {
   const { mesh, seen } = serving();
-  const ends = Array.from({ length: 10 }, () => ask(mesh, "10.0.0.7"));
-  settle(mesh, 4 * ANSWER_MS);
-  expect(ends.filter(isAnswered).length).toBeLessThan(10);
-  settle(mesh, 3 * ANSWER_MS);
-  expect([ends.every(isAnswered), seen.most]).toEqual([true, 2]);
+  const ends = Array.from({ length: 10 }, () => send(mesh, "10.0.0.7"));
+  settle(mesh, 4 * RESPONSE_MS);
+  expect(ends.filter(isServed).length).toBeLessThan(10);
+  settle(mesh, 3 * RESPONSE_MS);
+  expect([ends.every(isServed), seen.most]).toEqual([true, 2]);
   expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
 });
 
 test("who comes late and asks little is next, before a caller with a long queue", () => {
   const { mesh } = serving();
-  const greedy = Array.from({ length: 20 }, () => ask(mesh, "10.0.0.7"));
-  settle(mesh, ANSWER_MS / 2);
-  const modest = [ask(mesh), ask(mesh, "10.0.0.8")];
-  settle(mesh, 3 * ANSWER_MS);
-  expect(modest.map(isAnswered)).toEqual([true, true]);
-  expect(greedy.filter(isAnswered).length).toBeLessThan(8);
+  const greedy = Array.from({ length: 20 }, () => send(mesh, "10.0.0.7"));
+  settle(mesh, RESPONSE_MS / 2);
+  const modest = [send(mesh), send(mesh, "10.0.0.8")];
+  settle(mesh, 3 * RESPONSE_MS);
+  expect(modest.map(isServed)).toEqual([true, true]);
+  expect(greedy.filter(isServed).length).toBeLessThan(8);
 });
 
 /** Clients call through one proxy at 10.0.0.9, which adds their address to x-forwarded-for. `claims`: what they write there themselves. */
 const behindProxy = (mesh: MeshFixture, client: string, claims = ""): TextEnd =>
-  ask(mesh, "10.0.0.9", GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${claims}${client}\r\n\r\n`));
+  send(
+    mesh,
+    "10.0.0.9",
+    GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${claims}${client}\r\n\r\n`),
+  );
 
 test("behind trusted proxies each client has a share, whatever it writes itself; without them the proxy is one caller", () => {
   const modestIsNext = (trustedProxies: number | undefined, claim: (i: number) => string) => {
     const { mesh } = serving();
     mesh.swapServer(
-      serverWith({ trustedProxies }, { concurrencyLimit: { ...LIMIT, places: MANY_PLACES } }),
+      serverWith({ trustedProxies }, { concurrencyLimit: { ...LIMIT, places: MANY_SLOTS } }),
     );
     const greedy = Array.from({ length: 20 }, (_, i) => behindProxy(mesh, "192.0.2.1", claim(i)));
-    settle(mesh, ANSWER_MS / 2);
+    settle(mesh, RESPONSE_MS / 2);
     const modest = behindProxy(mesh, "192.0.2.2");
-    settle(mesh, 3 * ANSWER_MS);
-    expect(greedy.filter(isAnswered).length).toBeLessThan(9);
-    return isAnswered(modest);
+    settle(mesh, 3 * RESPONSE_MS);
+    expect(greedy.filter(isServed).length).toBeLessThan(9);
+    return isServed(modest);
   };
   expect(modestIsNext(1, () => "")).toBe(true);
   expect(modestIsNext(1, (i) => `198.51.100.${i}, `)).toBe(true);
@@ -99,15 +103,15 @@ test("behind trusted proxies each client has a share, whatever it writes itself;
 test("a member of the mesh is one caller, whatever x-forwarded-for it sends; a gateway's clients have a share each", () => {
   const modestIsNext = (gatewayIdentities: readonly string[]) => {
     const { mesh } = serving();
-    const limits = { concurrencyLimit: { ...LIMIT, places: MANY_PLACES } };
+    const limits = { concurrencyLimit: { ...LIMIT, places: MANY_SLOTS } };
     mesh.swapServer({ ...serverWith({ trustedProxies: 1 }, limits), gatewayIdentities });
     const from = (client: string): TextEnd =>
-      ask(mesh, undefined, GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${client}\r\n\r\n`));
+      send(mesh, undefined, GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${client}\r\n\r\n`));
     for (let i = 0; i < 20; i++) from("192.0.2.1");
-    settle(mesh, ANSWER_MS / 2);
+    settle(mesh, RESPONSE_MS / 2);
     const modest = from("192.0.2.2");
-    settle(mesh, 3 * ANSWER_MS);
-    return isAnswered(modest);
+    settle(mesh, 3 * RESPONSE_MS);
+    return isServed(modest);
   };
   expect(modestIsNext([CLIENT_ID])).toBe(true);
   expect(modestIsNext([])).toBe(false);
@@ -115,7 +119,7 @@ test("a member of the mesh is one caller, whatever x-forwarded-for it sends; a g
 
 test("what does not fit into a caller's queue gets 429, says when to come again, and can be explained", () => {
   const { mesh } = serving({ queueRequests: 3 });
-  const ends = Array.from({ length: 6 }, () => ask(mesh, "10.0.0.7"));
+  const ends = Array.from({ length: 6 }, () => send(mesh, "10.0.0.7"));
   settle(mesh, 20);
   const refused = ends.filter(({ text }) => text !== "");
   expect(refused).toHaveLength(1);
@@ -127,9 +131,9 @@ test("what does not fit into a caller's queue gets 429, says when to come again,
 
 test("who waits for too long, or hangs up, takes no place", () => {
   const { mesh, seen } = serving({ maxRequests: 1, queueMs: 150 });
-  const ends = Array.from({ length: 4 }, () => ask(mesh, "10.0.0.7"));
+  const ends = Array.from({ length: 4 }, () => send(mesh, "10.0.0.7"));
   ends[1]?.stream?.reset();
-  settle(mesh, 20 * ANSWER_MS);
+  settle(mesh, 20 * RESPONSE_MS);
   const statuses = ends.map(({ text }) => text.slice(9, 12));
   expect(statuses.toSorted()).toEqual(["", "200", "200", "429"]);
   expect(seen.most).toBe(1);
@@ -139,16 +143,16 @@ test("who waits for too long, or hangs up, takes no place", () => {
 test("clients that never end their requests leave the places to others, and count again once they do", () => {
   const { mesh, seen } = serving();
   const part = "POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 9\r\n\r\n1";
-  const slow = [1, 2].map(() => ask(mesh, "10.0.0.7", part));
+  const slow = [1, 2].map(() => send(mesh, "10.0.0.7", part));
   settle(mesh, 20);
-  const modest = [ask(mesh, "10.0.0.8"), ask(mesh)];
+  const modest = [send(mesh, "10.0.0.8"), send(mesh)];
   settle(mesh, 1_500);
-  expect(modest.map(isAnswered)).toEqual([true, true]);
+  expect(modest.map(isServed)).toEqual([true, true]);
   for (const end of slow) end.send("2345\r\n\r\n");
   settle(mesh, 20);
   expect([mesh.server.slots.read(LIMIT.slot), seen.now]).toEqual([2, 2]);
-  settle(mesh, ANSWER_MS);
-  expect(slow.every(isAnswered)).toBe(true);
+  settle(mesh, RESPONSE_MS);
+  expect(slow.every(isServed)).toBe(true);
   expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
 });
 
@@ -159,24 +163,24 @@ const limited = (mesh: MeshFixture) =>
 
 test("a call that was refused is not tried again by its caller's agent", () => {
   const { mesh } = serving({ maxRequests: 1, queueRequests: 1 });
-  const ends = [1, 2, 3].map(() => ask(mesh, undefined, call()));
-  settle(mesh, 10 * ANSWER_MS);
-  expect([ends.filter(isAnswered).length, limited(mesh)]).toEqual([3, 1]);
+  const ends = [1, 2, 3].map(() => send(mesh, undefined, call()));
+  settle(mesh, 10 * RESPONSE_MS);
+  expect([ends.filter(isServed).length, limited(mesh)]).toEqual([3, 1]);
   expect(ends.filter(({ text }) => text.includes("grpc-status: 14"))).toHaveLength(1);
 });
 
 test("a call waits no longer than its caller does, and is refused at once if that is too short", () => {
   const { mesh } = serving({ maxRequests: 1 });
-  ask(mesh);
-  settle(mesh, 2 * ANSWER_MS);
+  send(mesh);
+  settle(mesh, 2 * RESPONSE_MS);
   const ends = ["20m", "2S"].map((ms) => {
-    ask(mesh, "10.0.0.8");
+    send(mesh, "10.0.0.8");
     settle(mesh, 10);
-    return ask(mesh, "10.0.0.7", call(`grpc-timeout: ${ms}\r\n`));
+    return send(mesh, "10.0.0.7", call(`grpc-timeout: ${ms}\r\n`));
   });
   settle(mesh, 10);
   expect(ends.map(({ text }) => /grpc-status: (\d+)/.exec(text)?.[1])).toEqual(["14", undefined]);
-  settle(mesh, 5 * ANSWER_MS);
+  settle(mesh, 5 * RESPONSE_MS);
   expect(ends[1]?.text).toStartWith("HTTP/1.1 200");
 });
 
@@ -184,14 +188,14 @@ test.each([3, 4])(
   "a caller whose requests take long does not have all of %p places when others come",
   (maxRequests) => {
     const { mesh } = serving({ maxRequests, queueMs: 1_000 });
-    ask(mesh, "10.0.0.8");
-    settle(mesh, 2 * ANSWER_MS);
+    send(mesh, "10.0.0.8");
+    settle(mesh, 2 * RESPONSE_MS);
     const modest = Array.from({ length: 50 }, () => {
-      for (let i = 0; i < 3; i++) ask(mesh, "10.0.0.7", GET.replace("/", "/slow"));
-      settle(mesh, 2 * ANSWER_MS);
-      return ask(mesh, "10.0.0.8");
+      for (let i = 0; i < 3; i++) send(mesh, "10.0.0.7", GET.replace("/", "/slow"));
+      settle(mesh, 2 * RESPONSE_MS);
+      return send(mesh, "10.0.0.8");
     });
-    settle(mesh, 2 * ANSWER_MS);
-    expect(modest.filter(isAnswered)).toHaveLength(50);
+    settle(mesh, 2 * RESPONSE_MS);
+    expect(modest.filter(isServed)).toHaveLength(50);
   },
 );

@@ -7,16 +7,16 @@ import { parseGrpcTimeout } from "../../protocol/grpc.ts";
 import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
 import { FairShares, type Share } from "../../resilience/fair-shares.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { Held } from "../http/paused-request.ts";
-import { NOT_AGAIN } from "../http/request/denial.ts";
-import { answerOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import type { Pause } from "../http/paused-request.ts";
+import { NO_RETRY_FIELD } from "../http/request/denial.ts";
+import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
 /** Limits that a thread knows: a few for each workload, as they change. */
 const LIMITS_MAX = 1_024;
 
 /** The limits of one thread. Requests outlive the snapshot under which they began, so the limits do too. */
-export class ShareBook {
+export class ConcurrencyLimiters {
   readonly #deps: DataPlaneDeps;
   readonly #limits = new Map<string, FairShares>();
 
@@ -34,14 +34,14 @@ export class ShareBook {
     const known = this.#limits.get(key);
     if (known !== undefined) return known;
     const { slots, wheel, buckets, clock, random, http2 } = this.#deps;
-    const { maxRequests, queueRequests, queueMs, slot, places } = limit;
+    const { maxRequests, queueRequests, queueMs, slot, places: callerSlots } = limit;
     const measured = () => new AdaptiveLimit(slots, slot, clock, random.unit());
     const config = {
       limit: maxRequests ?? measured(),
       queue: queueRequests,
       waitMs: queueMs,
       slot,
-      places,
+      buckets: callerSlots,
     };
     const hashOf = (caller: string): number => buckets.hashOf(caller);
     const made = new FairShares(config, {
@@ -68,54 +68,54 @@ function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): 
 }
 
 /** A request that waits for its turn. */
-export class Turn implements Held {
+export class QueueTicket implements Pause {
   readonly is = "held";
   readonly withinMs: number;
-  readonly before: Held | undefined;
+  readonly before: Pause | undefined;
   /** It may go on. Still false when it is decided again: its time is over. */
-  hasCome = false;
+  isGranted = false;
   readonly #share: Share;
-  #goOn: (() => void) | undefined;
+  #resume: (() => void) | undefined;
 
-  constructor(share: Share, withinMs: number, before: Held | undefined) {
+  constructor(share: Share, withinMs: number, before: Pause | undefined) {
     this.#share = share;
     this.withinMs = withinMs;
     this.before = before;
   }
 
-  ask(goOn: () => void): void {
-    this.#goOn = () => {
-      this.hasCome = true;
-      goOn();
+  start(resume: () => void): void {
+    this.#resume = () => {
+      this.isGranted = true;
+      resume();
     };
-    this.#share.wait(this.#goOn);
+    this.#share.wait(this.#resume);
   }
 
   cancel(): void {
-    if (this.#goOn !== undefined) this.#share.leave(this.#goOn);
+    if (this.#resume !== undefined) this.#share.leave(this.#resume);
   }
 }
 
 /** Undefined: it may go on now. */
-export function turnOf(
+export function ticketFor(
   share: Share,
   request: RequestView,
-  held: Held | undefined,
-): Turn | "refused" | undefined {
-  if (held instanceof Turn) return held.hasCome ? undefined : "refused";
-  if (share.hasRoom) return undefined;
+  pause: Pause | undefined,
+): QueueTicket | "refused" | undefined {
+  if (pause instanceof QueueTicket) return pause.isGranted ? undefined : "refused";
+  if (share.hasCapacity) return undefined;
   const callerMs = parseGrpcTimeout(request.header("grpc-timeout") ?? "");
   const withinMs = Math.min(share.waitMs, callerMs ?? share.waitMs);
-  return share.mayWait(withinMs) ? new Turn(share, withinMs, held) : "refused";
+  return share.mayWait(withinMs) ? new QueueTicket(share, withinMs, pause) : "refused";
 }
 
 /** The request has queued before, so rate limits have counted it. */
-export const hadTurn = (held: Held | undefined): boolean =>
-  held instanceof Turn || (held !== undefined && hadTurn(held.before));
+export const hasQueued = (pause: Pause | undefined): boolean =>
+  pause instanceof QueueTicket || (pause !== undefined && hasQueued(pause.before));
 
 /** The refusal of a request that would wait, or has waited, for too long. */
-export function noTurn(share: Share, limit: string): LocalAnswer {
+export function queueTimeoutReply(share: Share, limit: string): LocalReply {
   const seconds = String(Math.max(1, Math.ceil(share.expectedMs / 1_000)));
-  const answer = answerOf(FAILURES.no_share, [["retry-after", seconds], NOT_AGAIN]);
-  return { ...answer, body: `${answer.body} (${limit})\n` };
+  const reply = localReply(FAILURES.no_share, [["retry-after", seconds], NO_RETRY_FIELD]);
+  return { ...reply, body: `${reply.body} (${limit})\n` };
 }

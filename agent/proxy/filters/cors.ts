@@ -4,7 +4,7 @@
 import { matchesString } from "../../policy/lookup/match-route.ts";
 import type { CorsPolicy, HeaderField } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
-import type { LocalAnswer } from "../http/request/traffic-plan.ts";
+import type { LocalReply } from "../http/request/traffic-plan.ts";
 
 /** A scheme, a host name and a port are shorter. What a client says goes into the response, which has room for so much. */
 const ORIGIN_CHARS_MAX = 300;
@@ -12,15 +12,16 @@ const ORIGIN_CHARS_MAX = 300;
 const NOTHING: readonly HeaderField[] = [];
 
 /** The answer to a preflight request; or the fields that the response is to have, which replace the app's own. */
-export function answerOrigin(
+export function applyCors(
   policy: CorsPolicy,
   head: RequestHead,
-): LocalAnswer | readonly HeaderField[] {
+): LocalReply | readonly HeaderField[] {
   const origin = head.joined("origin");
   if (origin === undefined || origin === "") return NOTHING;
   const isAllowed = origin.length <= ORIGIN_CHARS_MAX && allows(policy, origin);
-  const asked = head.method === "OPTIONS" ? head.joined("access-control-request-method") : "";
-  const isPreflight = asked !== undefined && asked !== "";
+  const requestedMethod =
+    head.method === "OPTIONS" ? head.joined("access-control-request-method") : "";
+  const isPreflight = requestedMethod !== undefined && requestedMethod !== "";
   const { credentials, exposed } = policy;
   const known: HeaderField[] = [
     ...(isAllowed ? [["access-control-allow-origin", origin] as const] : []),
@@ -37,7 +38,10 @@ export function answerOrigin(
     body: "",
     fields: [
       ...known,
-      ...field("access-control-allow-methods", policy.methods === "*" ? asked : policy.methods),
+      ...field(
+        "access-control-allow-methods",
+        policy.methods === "*" ? requestedMethod : policy.methods,
+      ),
       ...field("access-control-allow-headers", policy.headers === "*" ? headers : policy.headers),
       ...field("access-control-max-age", policy.maxAge),
     ],

@@ -3,14 +3,14 @@ import { unreachable } from "../../base/assert.ts";
 import type { DirectAction, HeaderEdit, HttpRoute, RedirectAction } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { asTarget, replacePath, rooted } from "../http/request/rewrite.ts";
-import { fieldsOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { fieldsOf, type LocalReply } from "../http/request/traffic-plan.ts";
 
-export function answerAction(
+export function replyForAction(
   action: RedirectAction | DirectAction,
   route: HttpRoute,
   head: RequestHead,
   edits: readonly HeaderEdit[],
-): LocalAnswer {
+): LocalReply {
   const fields = fieldsOf(edits);
   const base = {
     is: "answer",

@@ -1,18 +1,18 @@
 // An answer of the agent's own to a request that a fault delays: the request waits for it.
-import type { Held } from "../http/paused-request.ts";
-import type { LocalAnswer } from "../http/request/traffic-plan.ts";
+import type { Pause } from "../http/paused-request.ts";
+import type { LocalReply } from "../http/request/traffic-plan.ts";
 
-export class DelayedAnswer implements Held {
+export class DelayedReply implements Pause {
   readonly is = "held";
   readonly withinMs: number;
-  readonly answer: LocalAnswer;
+  readonly reply: LocalReply;
 
-  constructor(withinMs: number, answer: LocalAnswer) {
+  constructor(withinMs: number, reply: LocalReply) {
     this.withinMs = withinMs;
-    this.answer = answer;
+    this.reply = reply;
   }
 
   /** Time alone ends the wait. */
-  ask(): void {}
+  start(): void {}
   cancel(): void {}
 }

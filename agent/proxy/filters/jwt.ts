@@ -2,72 +2,72 @@
 
 import type { ReachedPort } from "../../policy/authz/attributes.ts";
 import { Authenticator, TokenWait } from "../../policy/jwt/authenticate.ts";
-import { KeyBook, type ToldKeys } from "../../policy/jwt/jwks-cache.ts";
+import { JwksCache, type JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import { isPreflight } from "../../policy/jwt/token-locations.ts";
 import type { RefusedToken, VerifiedToken } from "../../policy/jwt/validate.ts";
-import { TokenDesk } from "../../policy/jwt/verifier.ts";
+import { JwtVerifier } from "../../policy/jwt/verifier.ts";
 import type { TokenRule } from "../../policy/jwt-rules.ts";
-import { reaches } from "../../policy/listener-clients.ts";
+import { isInScope } from "../../policy/policy-scope.ts";
 import { forbidTrailer } from "../../protocol/http1/body.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
-import { cutQuery, dropDisguises, foldedName } from "../../protocol/http1/strip.ts";
+import { cutQuery, dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { Held } from "../http/paused-request.ts";
+import type { Pause } from "../http/paused-request.ts";
 import { hideParam } from "../http/request/access-record.ts";
 import type { AddedFields, HeadView } from "../http/request/head-view.ts";
-import { answerOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
 /** Longest part of a request's URL that `www-authenticate` repeats, as in Envoy. */
 const REALM_CHARS_MAX = 256;
 
-export class EndUsers {
+export class JwtFilter {
   readonly #authenticator: Authenticator;
   /** Of requests that this workload sends. */
   #reader: Authenticator | undefined;
-  readonly #desk: TokenDesk;
+  readonly #verifier: JwtVerifier;
   /** Fields that only the agent may write. */
   readonly #own: readonly Uint8Array[];
   /** Of headers that hold tokens: whoever writes them otherwise means them all the same. */
-  readonly #places: readonly (readonly [folded: Uint8Array, name: string])[];
+  readonly #tokenHeaders: readonly (readonly [folded: Uint8Array, name: string])[];
   /** By which rules hold there, where some do not hold for all calls. */
-  readonly #some = new Map<string, EndUsers>();
+  readonly #byRuleSet = new Map<string, JwtFilter>();
   readonly #isForAll: boolean;
 
-  constructor(rules: readonly TokenRule[], desk: TokenDesk) {
-    this.#desk = desk;
+  constructor(rules: readonly TokenRule[], verifier: JwtVerifier) {
+    this.#verifier = verifier;
     this.#isForAll = rules.every(({ ports }) => ports === undefined);
-    this.#authenticator = new Authenticator(rules, desk);
+    this.#authenticator = new Authenticator(rules, verifier);
     const own = rules.flatMap(({ payloadHeader = [], claimHeaders = [] }) => [
       ...[payloadHeader].flat(),
       ...claimHeaders.map(({ header }) => header),
     ]);
     for (const name of own) forbidTrailer(name);
     for (const { from } of rules)
-      for (const place of from) if (place.is === "param") hideParam(place.name);
+      for (const location of from) if (location.is === "param") hideParam(location.name);
     this.#own = [...new Set(own)].map(foldedName);
     const headers = rules.flatMap(({ from }) =>
-      from.flatMap((place) => (place.is === "header" ? place.name : [])),
+      from.flatMap((location) => (location.is === "header" ? location.name : [])),
     );
-    this.#places = [...new Set(headers)]
+    this.#tokenHeaders = [...new Set(headers)]
       .filter((name) => /[^a-z0-9]/.test(name))
       .map((name) => [foldedName(name), name]);
   }
 
   /** By the rules that hold for such calls. Undefined: none does. */
-  for(reached: ReachedPort, authority: string): EndUsers | undefined {
+  for(reached: ReachedPort, authority: string): JwtFilter | undefined {
     if (this.#isForAll) return this;
     const { rules } = this.#authenticator;
-    const holding = rules.filter((rule) => reaches(rule, reached, authority));
-    if (holding.length === 0) return undefined;
-    const key = holding.map((rule) => rules.indexOf(rule)).join();
+    const applicable = rules.filter((rule) => isInScope(rule, reached, authority));
+    if (applicable.length === 0) return undefined;
+    const key = applicable.map((rule) => rules.indexOf(rule)).join();
     const found =
-      this.#some.get(key) ??
-      new EndUsers(
-        holding.map((rule) => ({ ...rule, ports: undefined })),
-        this.#desk,
+      this.#byRuleSet.get(key) ??
+      new JwtFilter(
+        applicable.map((rule) => ({ ...rule, ports: undefined })),
+        this.#verifier,
       );
-    this.#some.set(key, found);
+    this.#byRuleSet.set(key, found);
     return found;
   }
 
@@ -75,31 +75,31 @@ export class EndUsers {
   admit(
     view: HeadView,
     wallMs: number,
-    held: Held | undefined,
+    pause: Pause | undefined,
     caller: string,
-  ): RefusedToken | LocalAnswer | Held | undefined {
+  ): RefusedToken | LocalReply | Pause | undefined {
     const { head } = view;
-    for (const name of this.#own) dropDisguises(head, name);
-    for (const [folded, name] of this.#places) dropDisguises(head, folded, name);
+    for (const name of this.#own) dropLookAlikes(head, name);
+    for (const [folded, name] of this.#tokenHeaders) dropLookAlikes(head, folded, name);
     if (isPreflight(head)) return undefined;
-    const found = this.#authenticator.check(head, wallMs, held instanceof TokenWait, caller);
+    const found = this.#authenticator.check(head, wallMs, pause instanceof TokenWait, caller);
     if (found === undefined) return undefined;
-    if (found.is === "too_many") return answerOf(FAILURES.too_many_held);
-    if (found.is === "held") return Object.assign(found, { before: held });
+    if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
+    if (found.is === "held") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
-    view.know(found, addedBy(found));
+    view.setUser(found, addedBy(found));
     return undefined;
   }
 
   /** For a route: who the user is, if a valid token says so. Nothing is refused or removed, since the called host decides. */
-  recognize(view: HeadView, wallMs: number, held: Held | undefined): Held | undefined {
+  recognize(view: HeadView, wallMs: number, pause: Pause | undefined): Pause | undefined {
     this.#reader ??= new Authenticator(
       this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true })),
-      this.#desk,
+      this.#verifier,
     );
-    const found = this.#reader.check(view.head, wallMs, held instanceof TokenWait);
+    const found = this.#reader.check(view.head, wallMs, pause instanceof TokenWait);
     if (found?.is === "held") return found;
-    if (found?.is === "verified") view.know(found, undefined);
+    if (found?.is === "verified") view.setUser(found, undefined);
     return undefined;
   }
 
@@ -115,7 +115,7 @@ export class EndUsers {
   }
 
   /** Once it is decided that the request goes on: changes what was received. */
-  cutTokens(head: RequestHead, wallMs: number): void {
+  stripTokens(head: RequestHead, wallMs: number): void {
     for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs))
       cutQuery(head, head.queryStart + start, head.queryStart + end);
   }
@@ -135,11 +135,11 @@ function addedBy(token: VerifiedToken): AddedFields | undefined {
 }
 
 /** RFC 6750 3, in Envoy's form. */
-export function refusalOf({ status, reason }: RefusedToken, { head }: HeadView): LocalAnswer {
+export function jwtRejection({ status, reason }: RefusedToken, { head }: HeadView): LocalReply {
   const url = `http://${head.authority}${head.path}`.slice(0, REALM_CHARS_MAX);
   const realm = url.replace(/[\\"]/g, encodeURIComponent);
   return {
-    ...answerOf(FAILURES.unauthenticated, [
+    ...localReply(FAILURES.unauthenticated, [
       ["www-authenticate", `Bearer realm="${realm}", error="invalid_token"`],
     ]),
     status,
@@ -149,53 +149,53 @@ export function refusalOf({ status, reason }: RefusedToken, { head }: HeadView):
 }
 
 /** Of one thread: the same rules have the same users from one snapshot to the next, so that known tokens stay known. */
-export class EndUserBook {
-  readonly #desk: TokenDesk;
-  readonly #keys: KeyBook;
-  readonly #byText = new Map<string, EndUsers>();
-  #byRules = new WeakMap<readonly TokenRule[], EndUsers>();
+export class JwtAuthenticators {
+  readonly #verifier: JwtVerifier;
+  readonly #keys: JwksCache;
+  readonly #byText = new Map<string, JwtFilter>();
+  #byRules = new WeakMap<readonly TokenRule[], JwtFilter>();
 
-  constructor(desk: TokenDesk, keys: KeyBook) {
-    this.#desk = desk;
+  constructor(verifier: JwtVerifier, keys: JwksCache) {
+    this.#verifier = verifier;
     this.#keys = keys;
   }
 
-  of(rules: readonly TokenRule[] | undefined): EndUsers | undefined {
+  of(rules: readonly TokenRule[] | undefined): JwtFilter | undefined {
     return rules && this.#byRules.get(rules);
   }
 
   /** All rules of a snapshot that is to be used. */
-  follow(all: readonly (readonly TokenRule[])[]): void {
+  update(all: readonly (readonly TokenRule[])[]): void {
     if (all.length === 0 && this.#byText.size === 0) return;
     const texts = new Set<string>();
     for (const rules of all) {
       const text = JSON.stringify(rules);
       texts.add(text);
-      const users = this.#byText.get(text) ?? new EndUsers(rules, this.#desk);
+      const users = this.#byText.get(text) ?? new JwtFilter(rules, this.#verifier);
       this.#byText.set(text, users);
       this.#byRules.set(rules, users);
     }
     for (const text of this.#byText.keys()) if (!texts.has(text)) this.#byText.delete(text);
-    this.#keys.keep(all.flat().map(({ keys }) => keys));
+    this.#keys.retain(all.flat().map(({ keys }) => keys));
   }
 
-  hear(told: readonly ToldKeys[]): void {
-    this.#keys.hear(told);
+  onKeys(updates: readonly JwksUpdate[]): void {
+    this.#keys.update(updates);
   }
 }
 
-export function endUserBook({
+export function createJwtAuthenticators({
   tokens,
   clock,
   bug,
-}: Pick<DataPlaneDeps, "tokens" | "clock" | "bug">): EndUserBook {
-  const keys = new KeyBook((url) => tokens.askKeys(url));
-  const desk = new TokenDesk({
+}: Pick<DataPlaneDeps, "tokens" | "clock" | "bug">): JwtAuthenticators {
+  const keys = new JwksCache((url) => tokens.requestKeys(url));
+  const verifier = new JwtVerifier({
     keys,
-    verify: (...asked) => tokens.verify(...asked),
-    onJudging: () => tokens.onJudging?.(),
+    verify: (...args) => tokens.verify(...args),
+    onVerifying: () => tokens.onJudging?.(),
     wallMs: () => clock.wallMs(),
     bug,
   });
-  return new EndUserBook(desk, keys);
+  return new JwtAuthenticators(verifier, keys);
 }

@@ -76,7 +76,7 @@ test("a request does not wait for a copy that nobody reads: it is given up and c
   expect(apps).toHaveLength(1);
   expect(client.text).toBe(ok());
   expect(mesh.client.count("ironmesh_mirror_dropped_total")).toBe(1);
-  expect(mesh.client.plane.copies.unsentBytes).toBe(0);
+  expect(mesh.client.plane.mirror.unsentBytes).toBe(0);
 });
 
 test("the caller's agent reports no copies, and copies no tunnels", () => {

@@ -1,11 +1,11 @@
 // Copies of requests, for the destinations that a VirtualService's `mirror` and `mirrors` name. A copy goes out as its request does, header
 // edits included, and its answer is thrown away. The request never waits for it: a copy whose destination is too slow is given up.
 import { bytesOf } from "../../base/bytes.ts";
-import { type CloseReason, EDIT_ROOM, IGNORE, type Stream } from "../../base/net/net.ts";
-import { HeldBytes } from "../buffers/byte-buffer.ts";
+import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "../../base/net/net.ts";
+import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import { callerOfProgram } from "../connection/callers.ts";
 import type { ClientView } from "../context/mesh-view.ts";
-import { unreportedRole } from "../http/handler.ts";
+import { unreportedHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { ForwardPlan } from "../http/request/traffic-plan.ts";
@@ -19,7 +19,7 @@ const LINE_END = 10;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 /** A thread's. */
-export class RequestCopies {
+export class Mirror {
   readonly #context: HttpContext;
   unsentBytes = 0;
 
@@ -28,8 +28,8 @@ export class RequestCopies {
   }
 
   /** `plan`: the copy's own way. The request's bytes follow. */
-  make(client: ClientView, plan: ForwardPlan): RequestCopy {
-    return new RequestCopy(this, (copy) => this.#serve(copy, client, plan));
+  make(client: ClientView, plan: ForwardPlan): MirroredRequest {
+    return new MirroredRequest(this, (copy) => this.#serve(copy, client, plan));
   }
 
   /** After the event at hand, whose records the copy would overwrite. */
@@ -41,30 +41,30 @@ export class RequestCopies {
     this.#context.deps.metrics.counter("ironmesh_mirror_dropped_total").add();
   }
 
-  #serve(copy: RequestCopy, client: ClientView, plan: ForwardPlan): void {
+  #serve(copy: MirroredRequest, client: ClientView, plan: ForwardPlan): void {
     const context = this.#context;
-    if (context.claimRoom(callerOfProgram(context.shares, client)))
-      new HttpConnection(copy, unreportedRole(plan), context);
+    if (context.claimCapacity(callerOfProgram(context.shares, client)))
+      new HttpConnection(copy, unreportedHandler(plan), context);
     else copy.drop();
   }
 }
 
 /** The client's end of a connection that only the agent knows. */
-export class RequestCopy implements Stream {
+export class MirroredRequest implements Stream {
   handler = IGNORE;
   isOpen = true;
   readonly mesh = undefined;
   readonly peerAddress = "127.0.0.1";
   readonly peerPort = 0;
-  readonly #copies: RequestCopies;
-  #serve: ((copy: RequestCopy) => void) | undefined;
-  readonly #unsent = new HeldBytes();
+  readonly #mirror: Mirror;
+  #serve: ((copy: MirroredRequest) => void) | undefined;
+  readonly #unsent = new ByteBuffer();
   #hasBegun = false;
   #isPaused = false;
   #isDue = false;
 
-  constructor(copies: RequestCopies, serve: (copy: RequestCopy) => void) {
-    this.#copies = copies;
+  constructor(mirror: Mirror, serve: (copy: MirroredRequest) => void) {
+    this.#mirror = mirror;
     this.#serve = serve;
   }
 
@@ -74,7 +74,7 @@ export class RequestCopy implements Stream {
     const length = end - start;
     if (
       this.#unsent.length + length > UNSENT_BYTES_MAX ||
-      this.#copies.unsentBytes + length > ALL_UNSENT_BYTES_MAX
+      this.#mirror.unsentBytes + length > ALL_UNSENT_BYTES_MAX
     ) {
       this.drop();
       return;
@@ -88,7 +88,7 @@ export class RequestCopy implements Stream {
       this.#unsent.add(CLOSE, 0, CLOSE.length);
     }
     this.#unsent.add(bytes, from, end);
-    this.#copies.unsentBytes += this.#unsent.length - before;
+    this.#mirror.unsentBytes += this.#unsent.length - before;
     this.#wake();
   }
 
@@ -96,18 +96,18 @@ export class RequestCopy implements Stream {
   abort(): void {
     if (!this.isOpen) return;
     this.close();
-    this.#copies.soon(() => this.handler.onClose(this, GONE));
+    this.#mirror.soon(() => this.handler.onClose(this, GONE));
   }
 
   drop(): void {
-    this.#copies.dropped();
+    this.#mirror.dropped();
     this.abort();
   }
 
   #wake(): void {
     if (this.#isDue || this.#isPaused) return;
     this.#isDue = true;
-    this.#copies.soon(() => this.#deliver());
+    this.#mirror.soon(() => this.#deliver());
   }
 
   #deliver(): void {
@@ -117,11 +117,11 @@ export class RequestCopy implements Stream {
     this.#serve = undefined;
     if (this.#isPaused || this.#unsent.isEmpty) return;
     const bytes = this.#take();
-    this.handler.onData(this, bytes, 0, bytes.length - EDIT_ROOM);
+    this.handler.onData(this, bytes, 0, bytes.length - EDIT_HEADROOM);
   }
 
   #take(): Uint8Array {
-    this.#copies.unsentBytes -= this.#unsent.length;
+    this.#mirror.unsentBytes -= this.#unsent.length;
     return this.#unsent.take();
   }
 
@@ -131,7 +131,7 @@ export class RequestCopy implements Stream {
   }
 
   endWrite(): void {
-    this.#copies.soon(() => {
+    this.#mirror.soon(() => {
       if (this.isOpen) this.handler.onEnd(this);
     });
   }

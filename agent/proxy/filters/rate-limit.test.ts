@@ -1,6 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { answering, app, ask, ok, settle } from "../../../test/support/http/http-conversation.ts";
+import {
+  app,
+  ok,
+  responding,
+  sendRequest,
+  settle,
+} from "../../../test/support/http/http-conversation.ts";
 import {
   Host,
   MeshFixture,
@@ -29,7 +35,7 @@ function limited(rateLimits: readonly RateLimit[], buckets?: KeyedBuckets): Mesh
   mesh.swapServer({ workloads: [serverWorkload({ rateLimits })] });
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   return mesh;
 }
@@ -37,13 +43,13 @@ function limited(rateLimits: readonly RateLimit[], buckets?: KeyedBuckets): Mesh
 const GET = (fields = "", path = "/a"): string =>
   `GET ${path} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`;
 const codes = (mesh: MeshFixture, ...texts: string[]): string[] =>
-  texts.map((text) => ask(mesh, text).slice(9, 12));
+  texts.map((text) => sendRequest(mesh, text).slice(9, 12));
 
 describe("a rate limit", () => {
   test("answers 429 beyond it, says when to come again, and lets pass from then on", () => {
     const mesh = limited([limit()]);
     expect(codes(mesh, GET(), GET())).toEqual(["200", "200"]);
-    const refused = ask(mesh, GET()).toLowerCase();
+    const refused = sendRequest(mesh, GET()).toLowerCase();
     expect(refused).toStartWith("http/1.1 429 ");
     expect(refused).toContain("\r\nretry-after: 5\r\n");
     expect(refused).toContain("\r\nx-ratelimit-limit: 2, 2;w=10\r\n");
@@ -147,7 +153,7 @@ test("four threads of an agent count as one", () => {
   const mesh = new MeshFixture();
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const slots = new SharedSlots(new SharedArrayBuffer(4096));
   const buckets = new KeyedBuckets([5, 6], bucketMemory(64));
@@ -157,7 +163,7 @@ test("four threads of an agent count as one", () => {
     thread.plane.swap(snapshot("10.0.0.2", { workloads: [serverWorkload({ rateLimits })] }));
     return thread;
   });
-  const answers = (user: string): string[] =>
+  const statusesFor = (user: string): string[] =>
     threads.map((thread) => {
       const client = new TextEnd();
       client.attach(
@@ -168,5 +174,5 @@ test("four threads of an agent count as one", () => {
       return client.text.slice(9, 12);
     });
   const count = (codes: string[]): number => codes.filter((code) => code === "200").length;
-  expect(["a", "b", "c", "d"].map((user) => count(answers(user)))).toEqual([2, 2, 2, 0]);
+  expect(["a", "b", "c", "d"].map((user) => count(statusesFor(user)))).toEqual([2, 2, 2, 0]);
 });

@@ -5,15 +5,15 @@ import { networkOf } from "../../base/net/ip-text.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
 import type { OperationMatch } from "../../policy/authorization-rules.ts";
-import type { Asked, ReachedPort } from "../../policy/authz/attributes.ts";
-import { isOneOf } from "../../policy/authz/authorize.ts";
+import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
+import { matchesOperations } from "../../policy/authz/authorize.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import type { RateLimit } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 import { type Rate, rateOf, returnToken, takeToken } from "../../resilience/token-bucket.ts";
-import { NOT_AGAIN } from "../http/request/denial.ts";
-import { answerOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { NO_RETRY_FIELD } from "../http/request/denial.ts";
+import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
 /** Of a header's value; what is behind does not tell callers apart. Hashing takes time by length. */
@@ -49,14 +49,15 @@ class Limit {
 
   counts(caller: Caller, reached: ReachedPort, request: RequestView | undefined): boolean {
     const { to } = this.#config;
-    if (request !== undefined || to.length === 0) return isOneOf(to, caller, reached, request);
-    return this.#ofPorts.length > 0 && isOneOf(this.#ofPorts, caller, reached, undefined);
+    if (request !== undefined || to.length === 0)
+      return matchesOperations(to, caller, reached, request);
+    return this.#ofPorts.length > 0 && matchesOperations(this.#ofPorts, caller, reached, undefined);
   }
 
   /** 0, or in how many milliseconds there may be room. */
-  take(asked: Asked, nowMs: number): number {
+  take(attributes: AuthzInput, nowMs: number): number {
     const { slots, buckets } = this.#deps;
-    this.#bucket = this.#find(asked, nowMs);
+    this.#bucket = this.#find(attributes, nowMs);
     return this.#bucket < 0
       ? takeToken(slots, this.#config.slot, this.#rate, nowMs)
       : buckets.take(this.#bucket, this.#rate, nowMs);
@@ -68,15 +69,15 @@ class Limit {
     else returnToken(buckets.slots, this.#bucket, this.#rate);
   }
 
-  #find(asked: Asked, nowMs: number): number {
-    const { caller, request } = asked;
+  #find(attributes: AuthzInput, nowMs: number): number {
+    const { caller, request } = attributes;
     const { byIdentity, byAddress, byHeader, name, slot } = this.#config;
     if (!byIdentity && byAddress === undefined && byHeader === undefined) return -1;
     const identity = byIdentity ? (caller.identity ?? "") : "";
     const value = byHeader === undefined ? undefined : request?.header(byHeader);
     const header = value === undefined ? "" : `=${value.slice(0, HEADER_CHARS_MAX)}`;
     // No part holds a line end. The slot stands for limit, workload and rate.
-    const network = networkOf(clientAddress(asked));
+    const network = networkOf(clientAddress(attributes));
     const key = `${slot}\n${identity}\n${header}\n${byAddress === true ? network : ""}`;
     const by = caller.identity ?? network;
     const found = this.#deps.buckets.find(key, nowMs, by);
@@ -93,18 +94,18 @@ class Limit {
     this.#refused.add();
   }
 
-  answer(waitMs: number): LocalAnswer {
+  reply(waitMs: number): LocalReply {
     const { name, requests, perMs } = this.#config;
     const seconds = String(Math.max(1, Math.ceil(waitMs / 1_000)));
-    const answer = answerOf(FAILURES.rate_limited, [
+    const reply = localReply(FAILURES.rate_limited, [
       ["retry-after", seconds],
-      NOT_AGAIN,
+      NO_RETRY_FIELD,
       // As Envoy writes them, after draft-ietf-httpapi-ratelimit-headers-03: the window in whole seconds.
       ["x-ratelimit-limit", `${requests}, ${requests};w=${Math.max(1, Math.round(perMs / 1_000))}`],
       ["x-ratelimit-remaining", "0"],
       ["x-ratelimit-reset", seconds],
     ]);
-    return { ...answer, body: `${answer.body} (${name})\n` };
+    return { ...reply, body: `${reply.body} (${name})\n` };
   }
 }
 
@@ -113,7 +114,7 @@ const namesPortsOnly = ({ ports: _, notPorts: __, ...rest }: OperationMatch): bo
 
 export class RateLimiter {
   readonly #limits: readonly Limit[];
-  readonly #taken: Limit[] = [];
+  readonly #charged: Limit[] = [];
   /** The limit that refused last, and in how many milliseconds it may have room. */
   refusedBy = "";
   #waitMs = 0;
@@ -128,8 +129,8 @@ export class RateLimiter {
     reached: ReachedPort,
     request: RequestView,
     nowMs: number,
-  ): LocalAnswer | undefined {
-    return this.#take(caller, reached, request, nowMs)?.answer(this.#waitMs);
+  ): LocalReply | undefined {
+    return this.#take(caller, reached, request, nowMs)?.reply(this.#waitMs);
   }
 
   /** The same for a datagram: limits by operation count it where they name nothing but ports. */
@@ -143,19 +144,19 @@ export class RateLimiter {
     request: RequestView | undefined,
     nowMs: number,
   ): Limit | undefined {
-    const taken = this.#taken;
-    taken.length = 0;
+    const charged = this.#charged;
+    charged.length = 0;
     for (const limit of this.#limits) {
       if (!limit.counts(caller, reached, request)) continue;
       const waitMs = limit.take({ caller, destination: reached, request }, nowMs);
       if (waitMs > 0) {
-        for (const other of taken) other.giveBack();
+        for (const other of charged) other.giveBack();
         this.refusedBy = limit.name;
         this.#waitMs = waitMs;
         limit.countRefused();
         return limit;
       }
-      taken.push(limit);
+      charged.push(limit);
     }
     return undefined;
   }

@@ -27,11 +27,11 @@ export function chooseVersion(
   const choose = (chance: number) => (chance * 100 < percent && guard.isOpen ? to : old);
   if (cookie === undefined) return { destination: choose(random.unit()), newCookie: undefined };
   const known = cookiesNamed(head, cookie)[0];
-  const value = known ?? `${word(random)}${word(random)}`;
+  const value = known ?? `${randomHex(random)}${randomHex(random)}`;
   // Not the same clients first in every rollout.
   const chance = (keyHash(`${name} ${value}`) >>> 0) / CHANCES;
   const newCookie = known === undefined ? `${cookie}=${value}; ${ATTRIBUTES}` : undefined;
   return { destination: choose(chance), newCookie };
 }
 
-const word = (random: Random): string => (random.int32() >>> 0).toString(16).padStart(8, "0");
+const randomHex = (random: Random): string => (random.int32() >>> 0).toString(16).padStart(8, "0");

@@ -1,46 +1,46 @@
 // Where a local process's request goes: by the service it dialled, by its Host, or straight on. agent/proxy/filters/chain.ts says in which order.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { EgressListener } from "../../policy/local-workload.ts";
-import { asksClaims, pickDestination, routeHttp } from "../../policy/lookup/match-route.ts";
+import { pickDestination, routeHttp, routesByClaims } from "../../policy/lookup/match-route.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import type {
   Destination,
   Fault,
   ForwardAction,
   HttpRoute,
-  Mirror,
+  MirrorPolicy,
   RolloutPart,
 } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
-import { type Destined, endpointPlan, namedWithin } from "../context/destination.ts";
+import { endpointPlan, type ResolvedDestination, refineWildcard } from "../context/destination.ts";
 import type { ClientView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import type { Held } from "../http/paused-request.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import type { Pause } from "../http/paused-request.ts";
 import type { Peers } from "../http/request/access-record.ts";
 import { withDecision } from "../http/request/denial.ts";
-import { fillAnswer, fillPlan, type Sent } from "../http/request/field-values.ts";
+import { fillPlan, fillReply, type RequestInfo } from "../http/request/field-values.ts";
 import {
-  answerOf,
   type ForwardPlan,
-  type LocalAnswer,
+  type LocalReply,
+  localReply,
   plainPlan,
   withResponseEdit,
   withResponseFields,
 } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import type { RoutingSteps } from "./chain.ts";
-import { answerOrigin } from "./cors.ts";
-import { answerAction } from "./direct-response.ts";
-import { DelayedAnswer } from "./fault-delay.ts";
-import type { EndUsers } from "./jwt.ts";
-import type { RequestCopy } from "./mirror.ts";
+import { applyCors } from "./cors.ts";
+import { replyForAction } from "./direct-response.ts";
+import { DelayedReply } from "./fault-delay.ts";
+import type { JwtFilter } from "./jwt.ts";
+import type { MirroredRequest } from "./mirror.ts";
 import { chooseVersion } from "./rollout-choice.ts";
 
 /** What a route means, however it was found. */
 export abstract class RouteSteps implements RoutingSteps {
-  protected readonly plane: Plane;
+  protected readonly proxy: ProxyContext;
   /** As whom it is sent on. */
   protected readonly client: ClientView;
   protected readonly isHttp2: boolean;
@@ -48,17 +48,22 @@ export abstract class RouteSteps implements RoutingSteps {
   protected readonly original: OriginalDestination | undefined;
 
   /** `isHttp2`: its clients speak that. */
-  constructor(plane: Plane, client: ClientView, isHttp2: boolean, original?: OriginalDestination) {
+  constructor(
+    proxy: ProxyContext,
+    client: ClientView,
+    isHttp2: boolean,
+    original?: OriginalDestination,
+  ) {
     this.original = original;
-    this.plane = plane;
+    this.proxy = proxy;
     this.client = client;
     this.isHttp2 = isHttp2;
   }
 
   abstract find(
     head: RequestHead,
-    held: Held | undefined,
-  ): HttpRoute | ForwardPlan | LocalAnswer | Held;
+    pause: Pause | undefined,
+  ): HttpRoute | ForwardPlan | LocalReply | Pause;
 
   abstract peersOf(from: Stream): Peers;
 
@@ -67,29 +72,32 @@ export abstract class RouteSteps implements RoutingSteps {
     return `${peerAddress}:${peerPort}`;
   }
 
-  fault({ action }: HttpRoute): LocalAnswer | Held | undefined {
+  fault({ action }: HttpRoute): LocalReply | Pause | undefined {
     const { abort, delay } = (action.is === "forward" ? action.fault : undefined) ?? {};
-    if (abort === undefined || !this.plane.isIn(abort.percent)) return undefined;
+    if (abort === undefined || !this.proxy.sample(abort.percent)) return undefined;
     const { status, grpcStatus } = abort;
-    return this.#delayed(delay, { ...answerOf(FAILURES.fault_abort), status, grpcStatus });
+    return this.#delayed(delay, { ...localReply(FAILURES.fault_abort), status, grpcStatus });
   }
 
-  #delayed(delay: Fault["delay"], answer: LocalAnswer): LocalAnswer | Held {
-    const isDelayed = delay !== undefined && this.plane.isIn(delay.percent);
-    return isDelayed ? new DelayedAnswer(delay.ms, answer) : answer;
+  #delayed(delay: Fault["delay"], reply: LocalReply): LocalReply | Pause {
+    const isDelayed = delay !== undefined && this.proxy.sample(delay.percent);
+    return isDelayed ? new DelayedReply(delay.ms, reply) : reply;
   }
 
-  balance(route: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalAnswer | Held {
+  balance(route: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalReply | Pause {
     const { action } = route;
     if (action.is !== "forward") {
-      const told = action.cors === undefined ? [] : answerOrigin(action.cors, head);
-      if ("is" in told) return told;
-      const edits = fillAnswer(
+      const corsFields = action.cors === undefined ? [] : applyCors(action.cors, head);
+      if ("is" in corsFields) return corsFields;
+      const edits = fillReply(
         route.headers.response,
         () => this.#sent(route, head, from),
         action.status,
       );
-      return answerAction(action, route, head, [...edits, { set: told, add: [], remove: [] }]);
+      return replyForAction(action, route, head, [
+        ...edits,
+        { set: corsFields, add: [], remove: [] },
+      ]);
     }
     const plan = this.#forward(route, action, head);
     if (plan.is !== "forward") return this.#delayed(action.fault?.delay, plan);
@@ -97,44 +105,44 @@ export abstract class RouteSteps implements RoutingSteps {
     return fillPlan(plan, this.#sent(route, head, from, plan));
   }
 
-  #sent(route: HttpRoute, head: RequestHead, from: Stream, plan?: ForwardPlan): Sent {
+  #sent(route: HttpRoute, head: RequestHead, from: Stream, plan?: ForwardPlan): RequestInfo {
     return {
       head,
       peers: this.peersOf(from),
       client: this.clientOf(from),
       tls: from.tls,
-      protocol: from.speaks ?? `HTTP/1.${head.minorVersion}`,
-      wallMs: this.plane.deps.clock.wallMs(),
+      protocol: from.wireProtocol ?? `HTTP/1.${head.minorVersion}`,
+      wallMs: this.proxy.deps.clock.wallMs(),
       route: route.name,
-      host: this.plane.view?.snapshot.host.name ?? "",
+      host: this.proxy.view?.snapshot.host.name ?? "",
       cluster: plan?.cluster?.view.name,
     };
   }
 
-  #forward(route: HttpRoute, action: ForwardAction, head: RequestHead): ForwardPlan | LocalAnswer {
+  #forward(route: HttpRoute, action: ForwardAction, head: RequestHead): ForwardPlan | LocalReply {
     const { cors, mirrors } = action;
     if (cors === undefined && mirrors === undefined) return this.#choose(route, action, head);
-    const answer = cors === undefined ? [] : answerOrigin(cors, head);
-    if ("is" in answer) return answer;
+    const reply = cors === undefined ? [] : applyCors(cors, head);
+    if ("is" in reply) return reply;
     const plan = this.#choose(route, action, head);
     if (plan.is !== "forward") return plan;
     // A tunnel has no end at which its copy could be dropped.
     const copies = head.isUpgrade ? [] : this.#copiesOf(mirrors ?? [], plan, head);
-    return { ...withResponseFields(plan, answer), copies };
+    return { ...withResponseFields(plan, reply), copies };
   }
 
   #copiesOf(
-    mirrors: readonly Mirror[],
+    mirrors: readonly MirrorPolicy[],
     { name, timeoutMs, rewrite }: ForwardPlan,
     { authority }: RequestHead,
-  ): RequestCopy[] {
-    const { client, plane } = this;
+  ): MirroredRequest[] {
+    const { client, proxy } = this;
     return mirrors.flatMap((mirror) => {
       const to = mirror.cluster === undefined ? undefined : client.cluster(mirror.cluster);
-      if (to === undefined || !plane.isIn(mirror.percent)) return [];
+      if (to === undefined || !proxy.sample(mirror.percent)) return [];
       const host = rewrite?.authority ?? authority;
       const plan = this.#planFor({ ...plainPlan(name, to), timeoutMs }, mirror, host);
-      return plan === undefined ? [] : plane.copies.make(client, plan);
+      return plan === undefined ? [] : proxy.mirror.make(client, plan);
     });
   }
 
@@ -142,12 +150,12 @@ export abstract class RouteSteps implements RoutingSteps {
     route: HttpRoute,
     { destinations }: ForwardAction,
     head: RequestHead,
-  ): ForwardPlan | LocalAnswer {
+  ): ForwardPlan | LocalReply {
     const destination =
       destinations.length === 1
         ? destinations[0]
-        : pickDestination(destinations, this.plane.deps.random.unit());
-    if (destination === undefined) return answerOf(FAILURES.no_cluster);
+        : pickDestination(destinations, this.proxy.deps.random.unit());
+    if (destination === undefined) return localReply(FAILURES.no_cluster);
     if (destination.rollout !== undefined)
       return this.#chooseVersion(route, destination, destination.rollout, head);
     return this.#planOf(route, destination, head);
@@ -158,25 +166,21 @@ export abstract class RouteSteps implements RoutingSteps {
     old: Destination,
     part: RolloutPart,
     head: RequestHead,
-  ): ForwardPlan | LocalAnswer {
+  ): ForwardPlan | LocalReply {
     const guard = this.client.mesh.guard(part.at);
     if (guard === undefined) return this.#planOf(route, old, head);
-    const chosen = chooseVersion(old, part, guard, head, this.plane.deps.random);
+    const chosen = chooseVersion(old, part, guard, head, this.proxy.deps.random);
     const plan = this.#planOf(route, chosen.destination, head);
     if (chosen.newCookie === undefined || plan.is !== "forward") return plan;
     const add = [["set-cookie", chosen.newCookie] as const];
     return withResponseEdit(plan, { set: [], add, remove: [] });
   }
 
-  #planOf(
-    route: HttpRoute,
-    destination: Destination,
-    head: RequestHead,
-  ): ForwardPlan | LocalAnswer {
+  #planOf(route: HttpRoute, destination: Destination, head: RequestHead): ForwardPlan | LocalReply {
     const plan = this.client.plan(route, destination);
     if (plan?.cluster?.view.differs !== undefined)
-      return this.#planFor(plan, destination, head.authority) ?? answerOf(FAILURES.no_cluster);
-    return plan ?? answerOf(FAILURES.no_cluster);
+      return this.#planFor(plan, destination, head.authority) ?? localReply(FAILURES.no_cluster);
+    return plan ?? localReply(FAILURES.no_cluster);
   }
 
   /** Where the way hangs on the request, or on what its client dialled. */
@@ -185,11 +189,11 @@ export abstract class RouteSteps implements RoutingSteps {
     { cluster: index }: Pick<Destination, "cluster">,
     authority: string,
   ): ForwardPlan | undefined {
-    const { plane, client, original } = this;
+    const { proxy, client, original } = this;
     const known = client.mesh.snapshot.clusters[index ?? -1];
     const isOriginal = known !== undefined && goesToOriginal(known, original);
     const cluster = isOriginal
-      ? original && plane.toOriginal(client, known, original)
+      ? original && proxy.toOriginal(client, known, original)
       : plan.cluster;
     return cluster && client.planFor({ ...plan, cluster }, authority, this.isHttp2);
   }
@@ -197,25 +201,25 @@ export abstract class RouteSteps implements RoutingSteps {
 
 /** Of one workload to one destination, by one snapshot. */
 export class Routing extends RouteSteps {
-  readonly #destined: Destined;
+  readonly #destination: ResolvedDestination;
   readonly #original: OriginalDestination;
   #endpointPlan: ForwardPlan | undefined;
   /** Undefined: not asked yet. */
   #isOwnPort: boolean | undefined;
   /** Of this workload's requests. Undefined: nobody looks for tokens. */
-  readonly #users: EndUsers | undefined;
+  readonly #users: JwtFilter | undefined;
 
   constructor(
-    plane: Plane,
+    proxy: ProxyContext,
     client: ClientView,
-    destined: Destined,
+    resolved: ResolvedDestination,
     original: OriginalDestination,
     isHttp2: boolean,
   ) {
-    super(plane, client, isHttp2, original);
+    super(proxy, client, isHttp2, original);
     const { tokenRules } = client.mesh.snapshot.workloads[client.workload ?? -1] ?? {};
-    this.#users = plane.endUsers.of(tokenRules);
-    this.#destined = destined;
+    this.#users = proxy.endUsers.of(tokenRules);
+    this.#destination = resolved;
     this.#original = original;
   }
 
@@ -229,77 +233,80 @@ export class Routing extends RouteSteps {
     };
   }
 
-  find(head: RequestHead, held: Held | undefined): HttpRoute | ForwardPlan | LocalAnswer | Held {
-    this.plane.headView.know(undefined, undefined);
-    const destined = this.#destined;
-    if (destined.is === "service") {
+  find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause {
+    this.proxy.headView.setUser(undefined, undefined);
+    const resolved = this.#destination;
+    if (resolved.is === "service") {
       const { mesh } = this.client;
-      const { port } = namedWithin(mesh, destined, "serviceByHost", head.authority);
-      return this.#routeOf(port, held);
+      const { port } = refineWildcard(mesh, resolved, "serviceByHost", head.authority);
+      return this.#routeOf(port, pause);
     }
-    if (destined.is === "endpoint") return this.#toEndpoint(destined.endpoint, head);
-    return destined.is === "listener"
-      ? this.#amongThose(destined.listener, head, held)
-      : this.#byHost(head, held);
+    if (resolved.is === "endpoint") return this.#toEndpoint(resolved.endpoint, head);
+    return resolved.is === "listener"
+      ? this.#routeOnListener(resolved.listener, head, pause)
+      : this.#byHost(head, pause);
   }
 
-  #amongThose(
+  #routeOnListener(
     { services, port }: EgressListener,
     head: RequestHead,
-    held: Held | undefined,
-  ): HttpRoute | LocalAnswer | Held {
+    pause: Pause | undefined,
+  ): HttpRoute | LocalReply | Pause {
     const { tables, snapshot } = this.client.mesh;
     const at = tables.serviceByHost(head.authority, port);
     const found = at && snapshot.services[at.service]?.ports[at.portIndex];
     const { within = at?.service ?? -1 } = snapshot.services[at?.service ?? -1] ?? {};
-    if (found === undefined || !services.includes(within)) return answerOf(FAILURES.no_route);
-    return this.#routeOf(found, held);
+    if (found === undefined || !services.includes(within)) return localReply(FAILURES.no_route);
+    return this.#routeOf(found, pause);
   }
 
-  #routeOf(port: ServicePort, held: Held | undefined): HttpRoute | LocalAnswer | Held {
+  #routeOf(port: ServicePort, pause: Pause | undefined): HttpRoute | LocalReply | Pause {
     const { mesh, workload } = this.client;
-    if (this.#users !== undefined && asksClaims(port)) {
-      const { headView, deps } = this.plane;
-      const wait = this.#users.recognize(headView, deps.clock.wallMs(), held);
+    if (this.#users !== undefined && routesByClaims(port)) {
+      const { headView, deps } = this.proxy;
+      const wait = this.#users.recognize(headView, deps.clock.wallMs(), pause);
       if (wait !== undefined) return wait;
     }
     return (
-      routeHttp(mesh.tables, workload, port, this.plane.headView) ?? answerOf(FAILURES.no_route)
+      routeHttp(mesh.tables, workload, port, this.proxy.headView) ?? localReply(FAILURES.no_route)
     );
   }
 
-  #toEndpoint(endpoint: number, { authority }: RequestHead): ForwardPlan | LocalAnswer {
+  #toEndpoint(endpoint: number, { authority }: RequestHead): ForwardPlan | LocalReply {
     this.#endpointPlan ??= endpointPlan(this.client, endpoint, this.#original.address);
-    if (this.#endpointPlan === undefined) return answerOf(FAILURES.no_cluster);
+    if (this.#endpointPlan === undefined) return localReply(FAILURES.no_cluster);
     return this.client.planFor(this.#endpointPlan, authority, this.isHttp2);
   }
 
-  #byHost(head: RequestHead, held: Held | undefined): HttpRoute | ForwardPlan | LocalAnswer | Held {
+  #byHost(
+    head: RequestHead,
+    pause: Pause | undefined,
+  ): HttpRoute | ForwardPlan | LocalReply | Pause {
     const { mesh } = this.client;
     const at = mesh.tables.serviceByHost(head.authority, this.#original.port);
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
-    if (at !== undefined && port !== undefined && !this.client.isBlindTo(at))
-      return this.#routeOf(port, held);
+    if (at !== undefined && port !== undefined && !this.client.isHidden(at))
+      return this.#routeOf(port, pause);
     // A service that went away under an open connection: its address is nobody's now, and local to this host.
-    if (isVirtual(this.#original.address)) return answerOf(FAILURES.no_route);
+    if (isVirtual(this.#original.address)) return localReply(FAILURES.no_route);
     // Its port was declared here meanwhile: who calls it anew comes by its policies.
     this.#isOwnPort ??= mesh.ownPortAt(this.#original) !== undefined;
-    if (this.#isOwnPort) return answerOf(FAILURES.no_route);
+    if (this.#isOwnPort) return localReply(FAILURES.no_route);
     if (this.client.outboundPolicy === "registry_only") return this.#notMesh();
-    const cluster = this.plane.passThrough(this.client, this.#original);
+    const cluster = this.proxy.passThrough(this.client, this.#original);
     return plainPlan("passthrough", cluster);
   }
 
-  #notMesh(): LocalAnswer {
-    const decision = this.plane.deps.decisions.note({
+  #notMesh(): LocalReply {
+    const decision = this.proxy.deps.decisions.record({
       cause: "connection",
       by: "registry_only",
       caller: { identity: this.client.identity, address: "" },
       workload: undefined,
       service: undefined,
       destination: this.#original,
-      request: this.plane.headView,
+      request: this.proxy.headView,
     });
-    return withDecision(answerOf(FAILURES.not_mesh), decision);
+    return withDecision(localReply(FAILURES.not_mesh), decision);
   }
 }

@@ -1,6 +1,6 @@
 // An authority that asks a gateway for a token, among ordinary clients.
 import { expect, spyOn, test } from "bun:test";
-import { EdgeWorld } from "../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../test/support/gateway/gateway-mesh.ts";
 
 const TOKEN = "evaGxfADs6pSRb2LAv9IZf17Dt3juxGJ-PCt92wr-oA";
 const MESH = `
@@ -29,28 +29,32 @@ metadata: { name: nobody, namespace: istio-system }
 spec: {}
 `;
 
-function worldOf(yaml: string): EdgeWorld {
-  const world = new EdgeWorld(yaml);
+function worldOf(yaml: string): GatewayMesh {
+  const world = new GatewayMesh(yaml);
   const challengeAnswer = (token: string) => (token === TOKEN ? `${TOKEN}.proof` : undefined);
   Object.assign(world.mesh.client.plane.deps, { challengeAnswer });
   return world;
 }
-const asked = (token: string, host: string): string =>
+const challengeRequest = (token: string, host: string): string =>
   `GET /.well-known/acme-challenge/${token}; host: ${host}`;
 
 test("it is answered before redirects and policies, whatever host it names", () => {
   const world = worldOf(MESH + NOBODY);
   for (const port of [80, 81])
     for (const host of ["shop.example.com", "other.example.com"])
-      expect(world.answer(asked(TOKEN, host), port)).toBe(`200 ${TOKEN}.proof`);
-  expect(world.answer("GET /; host: shop.example.com", 81)).toBe("403");
+      expect(world.response(challengeRequest(TOKEN, host), port)).toBe(`200 ${TOKEN}.proof`);
+  expect(world.response("GET /; host: shop.example.com", 81)).toBe("403");
 });
 
 test("a token that the config server did not give out is an ordinary request", () => {
   const world = worldOf(MESH);
-  expect(world.answer(asked("another-token-of-someone", "shop.example.com"), 81)).toBe("200 web");
-  expect(world.answer(asked("another-token-of-someone", "shop.example.com"))).toStartWith("301 ");
-  expect(world.answer(`GET /x/${TOKEN}; host: shop.example.com`, 81)).toBe("200 web");
+  expect(world.response(challengeRequest("another-token-of-someone", "shop.example.com"), 81)).toBe(
+    "200 web",
+  );
+  expect(
+    world.response(challengeRequest("another-token-of-someone", "shop.example.com")),
+  ).toStartWith("301 ");
+  expect(world.response(`GET /x/${TOKEN}; host: shop.example.com`, 81)).toBe("200 web");
 });
 
 test("behind a proxy its connection counts for no other client, whose room may be used up", () => {
@@ -64,8 +68,8 @@ test("behind a proxy its connection counts for no other client, whose room may b
   const { context } = world.mesh.client.plane;
   const attributed = spyOn(context, "attribute");
   const from = (client: string) => `host: shop.example.com; x-forwarded-for: ${client}`;
-  expect(world.answer(`GET /; ${from("192.0.2.1")}`, 81)).toBe("200 web");
+  expect(world.response(`GET /; ${from("192.0.2.1")}`, 81)).toBe("200 web");
   const path = `/.well-known/acme-challenge/${TOKEN}`;
-  expect(world.answer(`GET ${path}; ${from("192.0.2.2")}`, 81)).toBe(`200 ${TOKEN}.proof`);
+  expect(world.response(`GET ${path}; ${from("192.0.2.2")}`, 81)).toBe(`200 ${TOKEN}.proof`);
   expect(attributed.mock.calls.map(([, client]) => client)).toEqual(["192.0.2.1"]);
 });

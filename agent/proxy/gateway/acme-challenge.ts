@@ -2,19 +2,19 @@
 // before any policy, limit or redirect: those are for the app's clients.
 import { CHALLENGE_PATH } from "../../base/net/acme-challenge.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
-import type { LocalAnswer } from "../http/request/traffic-plan.ts";
+import type { LocalReply } from "../http/request/traffic-plan.ts";
 
 const DOT = 0x2e;
 
 /** Undefined: an ordinary request, such as one for a token that another program waits for. */
-export function answerChallenge(
+export function replyToChallenge(
   head: RequestHead,
-  answerTo: (token: string) => string | undefined,
-): LocalAnswer | undefined {
+  responseFor: (token: string) => string | undefined,
+): LocalReply | undefined {
   if (head.bytes[head.pathStart + 1] !== DOT) return undefined;
   const { path } = head;
   const body = path.startsWith(CHALLENGE_PATH)
-    ? answerTo(path.slice(CHALLENGE_PATH.length))
+    ? responseFor(path.slice(CHALLENGE_PATH.length))
     : undefined;
   return body === undefined
     ? undefined

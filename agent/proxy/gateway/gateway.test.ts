@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import { EdgeWorld, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
 import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
 import { explainDecision } from "../../policy/explain/explain-decision.ts";
-import { answerQuestion } from "../../policy/explain/query.ts";
+import { explainQuery } from "../../policy/explain/query.ts";
 import { snapshotDirectory } from "../../policy/explain/snapshot-directory.ts";
 
 const gateway = (servers: string, more = ""): string => `
@@ -25,22 +25,22 @@ spec: ${spec}
 const TO_WEB = "http: [{ route: [{ destination: { host: web } }] }]";
 
 /** `field`: of the gateway's Workload. */
-function trustProxies(world: EdgeWorld, field: string): void {
+function trustProxies(world: GatewayMesh, field: string): void {
   const spec = '"process":{"agent":true}';
   world.use(JSON.parse(JSON.stringify(world.resources).replace(spec, `${spec},${field}`)));
 }
 
 /** [what a client asks, what it gets] */
 type Rows = readonly (readonly [string, string])[];
-function expectAnswers(world: EdgeWorld, rows: Rows, port = 80): void {
-  expect(rows.map(([request]) => [request, world.answer(request, port)])).toEqual(
+function expectResponses(world: GatewayMesh, rows: Rows, port = 80): void {
+  expect(rows.map(([request]) => [request, world.response(request, port)])).toEqual(
     rows.map((row) => [...row]),
   );
 }
 
 describe("a gateway leads requests by their host", () => {
   test("exact names, names below a wildcard, ports and case", () => {
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) +
         rule(`{ hosts: [shop.example.com], gateways: [public], ${TO_WEB} }`) +
         rule(
@@ -49,7 +49,7 @@ describe("a gateway leads requests by their host", () => {
         ),
       ["web", "api"],
     );
-    expectAnswers(world, [
+    expectResponses(world, [
       ["GET /; host: shop.example.com", "200 web"],
       ["GET /; host: SHOP.example.com:80", "200 web"],
       ["GET /; host: shop.example.com.", "200 web"],
@@ -64,8 +64,8 @@ describe("a gateway leads requests by their host", () => {
   test("names that end like a wildcard with a part of a label, the longest first", () => {
     const api = "http: [{ route: [{ destination: { host: api } }] }]";
     const hosts = "hosts: ['*-dev.example.com', '*.example.org']";
-    const answers = (servers: string, port: number, isByTls = false): string[] => {
-      const world = new EdgeWorld(
+    const responsesFor = (servers: string, port: number, isByTls = false): string[] => {
+      const world = new GatewayMesh(
         gateway(servers) +
           rule(`{ hosts: ['*-dev.example.com'], gateways: [public], ${TO_WEB} }`) +
           rule(
@@ -76,40 +76,42 @@ describe("a gateway leads requests by their host", () => {
       );
       return ["b-dev.example.com", "c.b-dev.example.com", "aa-dev.example.com", "x.example.org"]
         .concat("-dev.example.com", "dev.example.com", "b-prod.example.com")
-        .map((host) => world.answer(`GET /; host: ${host}`, port, isByTls ? host : undefined));
+        .map((host) => world.response(`GET /; host: ${host}`, port, isByTls ? host : undefined));
     };
     const found = ["200 web", "200 web", "200 api", "200 api"];
     const http = `[{ port: { number: 80, name: http, protocol: HTTP }, ${hosts} }]`;
-    expect(answers(http, 80)).toEqual([...found, "404", "404", "404"]);
+    expect(responsesFor(http, 80)).toEqual([...found, "404", "404", "404"]);
     const tls = "tls: { mode: SIMPLE, credentialName: a }";
     const https = `[{ port: { number: 443, name: https, protocol: HTTPS }, ${hosts}, ${tls} }]`;
-    expect(answers(https, 443, true).slice(0, 4)).toEqual(found);
-    expect(answers(https, 443, true).slice(4)).not.toContain("200 api");
+    expect(responsesFor(https, 443, true).slice(0, 4)).toEqual(found);
+    expect(responsesFor(https, 443, true).slice(4)).not.toContain("200 api");
   });
 
   test("servers that bind every address share a port, however they write that", () => {
     const port = "port: { number: 80, name: http, protocol: HTTP }";
     const rules = rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
-    const answers = (bind: string): readonly (string | undefined)[] => {
+    const responsesFor = (bind: string): readonly (string | undefined)[] => {
       const servers = `[{ ${port}, hosts: [a.com], bind: "${bind}" }, { ${port}, hosts: [b.com] }]`;
-      const world = new EdgeWorld(gateway(servers) + rules);
-      const places = world.mesh.client.plane.view?.snapshot.gateways?.map(({ address }) => address);
-      return [...(places ?? []), world.answer("GET /; host: b.com")];
+      const world = new GatewayMesh(gateway(servers) + rules);
+      const addresses = world.mesh.client.plane.view?.snapshot.gateways?.map(
+        ({ address }) => address,
+      );
+      return [...(addresses ?? []), world.response("GET /; host: b.com")];
     };
     for (const all of ["0.0.0.0", "::", "0:0::0"])
-      expect(answers(all)).toEqual([undefined, "200 web"]);
-    expect(answers("10.0.0.1")).toEqual(["10.0.0.1", undefined, "404"]);
+      expect(responsesFor(all)).toEqual([undefined, "200 web"]);
+    expect(responsesFor("10.0.0.1")).toEqual(["10.0.0.1", undefined, "404"]);
   });
 
   test("only hosts that the Gateway has too, and only Gateways that the rule names", () => {
     const servers =
       "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*.example.com', 'default/a.example.org', 'other/b.example.org'] }]";
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(servers) +
         rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`) +
         rule(`{ hosts: [c.example.com], gateways: [another], ${TO_WEB} }`, "elsewhere"),
     );
-    expectAnswers(world, [
+    expectResponses(world, [
       ["GET /; host: a.example.com", "200 web"],
       ["GET /; host: a.example.org", "200 web"],
       ["GET /; host: b.example.org", "404"],
@@ -127,7 +129,7 @@ describe("a gateway leads requests by their host", () => {
     (match) => {
       const to = (host: string) => `route: [{ destination: { host: ${host} } }]`;
       const never = `{ match: [{ uri: { prefix: /never } }], ${to("api")} }`;
-      const world = new EdgeWorld(
+      const world = new GatewayMesh(
         gateway(HTTP) +
           rule(
             `{ hosts: ['*'], gateways: [public], http: [{ ${match} ${to("web")} }, ${never}] }`,
@@ -139,7 +141,7 @@ describe("a gateway leads requests by their host", () => {
           ),
         ["web", "api"],
       );
-      expectAnswers(world, [
+      expectResponses(world, [
         ["GET /api/x; host: a", "200 api"],
         ["GET /x; host: a", "200 web"],
         ["GET /never; host: a", "200 web"],
@@ -148,30 +150,30 @@ describe("a gateway leads requests by their host", () => {
   );
 
   test("matches hold at the gateways and ports that they name", () => {
-    const match = (what: string, to: string) =>
-      `{ match: [${what}], route: [{ destination: { host: ${to} } }] }`;
+    const match = (matcher: string, to: string) =>
+      `{ match: [${matcher}], route: [{ destination: { host: ${to} } }] }`;
     const servers =
       "[{ port: { number: 80, name: a, protocol: HTTP }, hosts: ['*'] }, { port: { number: 81, name: b, protocol: HTTP }, hosts: ['*'] }]";
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(servers) +
         rule(
           `{ hosts: [web], gateways: [mesh, public], http: [${match("{ gateways: [mesh] }", "api")}, ${match("{ port: 81 }", "api")}, ${match("{ sourceLabels: { istio: other } }", "api")}, ${match("{ gateways: [public] }", "web")}] }`,
         ),
       ["web", "api"],
     );
-    expect(world.answer("GET /; host: web")).toBe("200 web");
-    expect(world.answer("GET /; host: web.default.mesh")).toBe("200 web");
-    expect(world.answer("GET /; host: web", 81)).toBe("200 api");
+    expect(world.response("GET /; host: web")).toBe("200 web");
+    expect(world.response("GET /; host: web.default.mesh")).toBe("200 web");
+    expect(world.response("GET /; host: web", 81)).toBe("200 api");
   });
 });
 
 describe("what a client of a gateway meets", () => {
   test("a rule for gateways alone changes nothing within the mesh", () => {
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) +
         rule("{ hosts: [web], gateways: [public], http: [{ directResponse: { status: 418 } }] }"),
     );
-    expect(world.answer("GET /; host: web")).toBe("418");
+    expect(world.response("GET /; host: web")).toBe("418");
     const routes = world.mesh.client.plane.view?.snapshot.services[0]?.ports[0]?.httpRoutes;
     expect(routes?.map(({ name }) => name)).toEqual(["default"]);
   });
@@ -179,10 +181,10 @@ describe("what a client of a gateway meets", () => {
   test("httpsRedirect sends everybody to the same URL with https, also where there is no rule", () => {
     const servers =
       "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: [a.example.com, b.example.com], tls: { httpsRedirect: true } }]";
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(servers) + rule(`{ hosts: [a.example.com], gateways: [public], ${TO_WEB} }`),
     );
-    expectAnswers(world, [
+    expectResponses(world, [
       ["GET /x?y=z; host: a.example.com", "301 https://a.example.com/x?y=z"],
       ["GET /; host: b.example.com", "301 https://b.example.com/"],
       ["GET /; host: c.example.com", "404"],
@@ -191,7 +193,7 @@ describe("what a client of a gateway meets", () => {
 
   test("the policies and limits of the gateway's workload, before any route", () => {
     const world =
-      new EdgeWorld(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
+      new GatewayMesh(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata: { name: no-admin, namespace: istio-system }
@@ -207,7 +209,7 @@ spec:
   selector: { matchLabels: { istio: ingressgateway } }
   limits: [{ name: all, requests: 2, per: 1h }]
 `);
-    const refused = world.ask("GET /admin; host: a");
+    const refused = world.rawResponse("GET /admin; host: a");
     const { plane, decisions } = world.mesh.client;
     const snapshot = plane.view?.snapshot;
     const recorded = decisions.find(/x-ironmesh-decision: (\S+)/.exec(refused)?.[1] ?? "");
@@ -215,9 +217,9 @@ spec:
     const reason = "AuthorizationPolicy istio-system/no-admin denies it: spec.rules[0] matches";
     expect(explainDecision(recorded, snapshot).reason).toBe(reason);
     const question = { from: "plaintext", to: "edge", port: 80, path: "/admin" };
-    const explained = answerQuestion(snapshotDirectory(snapshot), question);
+    const explained = explainQuery(snapshotDirectory(snapshot), question);
     expect(explained.ok && explained.value.results[0]?.explanation.reason).toBe(reason);
-    expectAnswers(world, [
+    expectResponses(world, [
       ["GET /admin; host: a", "403"],
       ["GET /1; host: a", "200 web"],
       ["GET /2; host: a", "200 web"],
@@ -228,7 +230,7 @@ spec:
   test("a fault that delays and aborts takes both its time and its status, and counts once", () => {
     const always = "percentage: { value: 100 }";
     const fault = `{ delay: { fixedDelay: 2s, ${always} }, abort: { httpStatus: 418, ${always} } }`;
-    const world = new EdgeWorld(`${gateway(HTTP)}${rule(
+    const world = new GatewayMesh(`${gateway(HTTP)}${rule(
       `{ hosts: ['*'], gateways: [public], http: [{ fault: ${fault}, route: [{ destination: { host: web } }] }] }`,
     )}
 apiVersion: ironmesh.dev/v1
@@ -236,9 +238,9 @@ kind: RateLimit
 metadata: { name: two, namespace: istio-system }
 spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: all, requests: 2, per: 1h }] }
 `);
-    expect(world.answer("GET /; host: a", 80, undefined, 1_900)).toBe("");
-    expect(world.answer("GET /; host: a", 80, undefined, 2_100)).toBe("418");
-    expect(world.answer("GET /; host: a")).toBe("429");
+    expect(world.response("GET /; host: a", 80, undefined, 1_900)).toBe("");
+    expect(world.response("GET /; host: a", 80, undefined, 2_100)).toBe("418");
+    expect(world.response("GET /; host: a")).toBe("429");
     expect(world.reached).toEqual([]);
   });
 
@@ -251,7 +253,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
 `;
     const statuses = (by: string, isBehindProxy = false): string[] => {
       const routes = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
-      const world = new EdgeWorld(routes + limit(by));
+      const world = new GatewayMesh(routes + limit(by));
       if (isBehindProxy) trustProxies(world, '"numTrustedProxies":1');
       const clients = ["2001:db8::1", "2001:db8::2", "203.0.113.1", "203.0.113.2"];
       return clients.map((address) => {
@@ -270,10 +272,10 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
   });
 
   test("the app sees where its client came from, and the gateway as its caller", () => {
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
-    const seen = world.ask(
+    const seen = world.rawResponse(
       "GET /; host: a; x-forwarded-for: 203.0.113.9; x-forwarded-proto: https; x-forwarded-client-cert: By=me",
     );
     expect(seen).toContain("x-forwarded-for: 203.0.113.9,198.51.100.7\r\n");
@@ -292,10 +294,10 @@ spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceI
 ---
 `;
     const yaml = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
-    const world = new EdgeWorld(yaml + byAddress, ["web-v1", "web-v2"]);
+    const world = new GatewayMesh(yaml + byAddress, ["web-v1", "web-v2"]);
     const served = (): string[] =>
       Array.from({ length: 12 }, (_, i) =>
-        world.answer(`GET /; host: a; x-forwarded-for: 203.0.113.${i}`),
+        world.response(`GET /; host: a; x-forwarded-for: 203.0.113.${i}`),
       );
     expect(new Set(served()).size).toBe(1); // anybody could say so
     trustProxies(world, '"numTrustedProxies":1');
@@ -306,9 +308,9 @@ spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceI
 
   test("one request id is in the logs of gateway and app, whoever made it", () => {
     const yaml = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
-    const world = new EdgeWorld(yaml);
+    const world = new GatewayMesh(yaml);
     const idsOf = (fields: string): unknown[] => {
-      const text = world.ask(`GET /; host: a${fields}`);
+      const text = world.rawResponse(`GET /; host: a${fields}`);
       const records = [world.mesh.client, world.mesh.server].map((host) => host.records().at(-1));
       const seen = /x-request-id: (\S+)/.exec(text)?.[1];
       return [seen, ...records.map((record) => record?.["request_id"])];
@@ -322,7 +324,7 @@ spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceI
 
   test("nothing of what a client says in the names of proxies and agents reaches policies or the app", () => {
     const world =
-      new EdgeWorld(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
+      new GatewayMesh(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata: { name: internal, namespace: istio-system }
@@ -340,7 +342,7 @@ spec:
       "X.Forwarded.Proto: forged",
       "x_forwarded_client_cert: forged",
     ];
-    const seen = world.ask(["GET /; host: a; x-environment: blue", ...forged].join("; "));
+    const seen = world.rawResponse(["GET /; host: a; x-environment: blue", ...forged].join("; "));
     expect(seen).toStartWith("HTTP/1.1 200 ");
     expect(seen).toContain("x-environment: blue\r\n");
     expect(seen).not.toMatch(/x.envoy|x-ironmesh|forged|203\.0\.113\.9/i);
@@ -350,32 +352,32 @@ spec:
     const tls = "tls: { mode: MUTUAL, credentialName: a }";
     const parts = ["SUBJECT", "URI_SAN", "DNS_SAN", "FINGERPRINT_256"];
     const set = parts.map((part, i) => `x-${i}: '<%DOWNSTREAM_PEER_${part}%>'`).join();
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(`[{ port: { number: 443, name: https, protocol: HTTPS }, hosts: ['*'], ${tls} }]`) +
         rule(
           `{ hosts: ['*'], gateways: [public], http: [{ headers: { request: { set: { ${set} } } }, route: [{ destination: { host: web } }] }] }`,
         ),
     );
-    const told = (certificate: string | undefined): string[] => {
+    const forwardedCert = (certificate: string | undefined): string[] => {
       world.certificate = certificate;
-      const seen = world.ask("GET /; host: a", 443, "a.example.com");
+      const seen = world.rawResponse("GET /; host: a", 443, "a.example.com");
       return parts.map((_, i) => new RegExp(`x-${i}: <(.*)>`).exec(seen)?.[1] ?? "none");
     };
     const names =
       'Subject="CN=a\\,b;URI=x,O=Shop";URI=spiffe://a/b;URI="http://c\\"d";DNS=a.example';
-    expect(told(`Hash=ab12;Cert="pem";${names}`)).toEqual([
+    expect(forwardedCert(`Hash=ab12;Cert="pem";${names}`)).toEqual([
       "CN=a\\,b;URI=x,O=Shop",
       'spiffe://a/b,http://c"d',
       "a.example",
       "ab12",
     ]);
-    expect(told(undefined)).toEqual(["", "", "", ""]);
+    expect(forwardedCert(undefined)).toEqual(["", "", "", ""]);
   });
 
   test("a member of the mesh has its identity for an alternative name", () => {
     const tls = "tls: { mode: ISTIO_MUTUAL }";
     const set = "set: { x-by: '%DOWNSTREAM_PEER_URI_SAN% %DOWNSTREAM_PEER_SUBJECT%.' }";
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(`[{ port: { number: 443, name: https, protocol: HTTPS }, hosts: ['*'], ${tls} }]`) +
         rule(
           `{ hosts: ['*'], gateways: [public], http: [{ headers: { request: { ${set} } }, route: [{ destination: { host: web } }] }] }`,
@@ -390,30 +392,30 @@ spec:
 
   test("a route cannot say whose certificate a client showed", () => {
     const set = "headers: { request: { set: { x-forwarded-client-cert: Hash=1, x-set: yes } } }";
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) +
         rule(
           `{ hosts: ['*'], gateways: [public], http: [{ ${set}, route: [{ destination: { host: web } }] }] }`,
         ),
     );
-    const seen = world.ask("GET /; host: a");
+    const seen = world.rawResponse("GET /; host: a");
     expect(seen).toContain("x-set: yes\r\n");
     expect(seen).not.toContain("Hash=1");
   });
 
   test("a change of its rules holds for the next request of an open connection", () => {
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
     const client = world.dial(80);
-    const ask = (): string => {
+    const request = (): string => {
       client?.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
       world.mesh.clock.pass(100);
       return client?.take().slice(9, 12) ?? "";
     };
-    expect(ask()).toBe("200");
+    expect(request()).toBe("200");
     world.use(world.resources.filter(({ kind }) => kind !== "VirtualService"));
-    expect(ask()).toBe("404");
+    expect(request()).toBe("404");
     world.use(world.resources.filter(({ kind }) => kind !== "Gateway"));
     world.mesh.clock.pass(10);
     expect(client?.hasEnded).toBe(true);
@@ -421,7 +423,7 @@ spec:
   });
 
   test("a request under way is answered though its Gateway goes, and is the last of its connection", () => {
-    const world = new EdgeWorld(
+    const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
     const client = world.dial(80);
@@ -452,7 +454,7 @@ spec:
 describe("TLS of clients", () => {
   const server = (name: string, host: string, mode: string) =>
     `{ port: { number: 443, name: ${name}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: ${name} } }`;
-  const world = new EdgeWorld(
+  const world = new GatewayMesh(
     gateway(
       `[${server("open", "'*.example.com'", "SIMPLE")}, ${server("inner", "inner.example.com", "MUTUAL")}, ${server("rest", "passed.example.org", "PASSTHROUGH")}, ${server("more", "passed.example.com", "PASSTHROUGH")}]`,
     ) +
@@ -468,33 +470,33 @@ describe("TLS of clients", () => {
       CACHE,
     ["web", "api"],
   );
-  const ask = (host: string, serverName: string): string =>
-    world.answer(`GET /; host: ${host}`, 443, serverName);
+  const request = (host: string, serverName: string): string =>
+    world.response(`GET /; host: ${host}`, 443, serverName);
 
   test("the server name chooses certificate, terms and hosts", () => {
-    expect(ask("shop.example.com", "shop.example.com")).toBe("200 web");
+    expect(request("shop.example.com", "shop.example.com")).toBe("200 web");
     expect(world.hellos.at(-1)?.terms).toEqual({
       credentials: [{ name: "open" }],
       minVersion: "TLSv1.2",
       maxVersion: "TLSv1.3",
       alpn: ["h2", "http/1.1", "http/1.0"],
     });
-    expect(ask("inner.example.com", "inner.example.com")).toBe("200 api");
+    expect(request("inner.example.com", "inner.example.com")).toBe("200 api");
     expect(world.hellos.at(-1)?.terms.clients).toEqual({
       isRequired: true,
-      authorities: { name: "inner" },
+      trustedCas: { name: "inner" },
     });
-    expect(ask("a", "elsewhere.example.org")).toBe("refused");
+    expect(request("a", "elsewhere.example.org")).toBe("refused");
   });
 
   test("a connection to one server reaches no host of another", () => {
-    expect(ask("inner.example.com", "shop.example.com")).toBe("421");
-    expect(ask("elsewhere.example.org", "shop.example.com")).toBe("404");
+    expect(request("inner.example.com", "shop.example.com")).toBe("421");
+    expect(request("elsewhere.example.org", "shop.example.com")).toBe("404");
   });
 
   test("a browser that shares a connection is sent away from a host whose own app ends its TLS", () => {
-    expect(ask("passed.example.com", "shop.example.com")).toBe("421");
-    expect(ask("other.example.com", "shop.example.com")).toBe("200 web");
+    expect(request("passed.example.com", "shop.example.com")).toBe("421");
+    expect(request("other.example.com", "shop.example.com")).toBe("200 web");
   });
 
   test("what passes through goes on byte for byte", () => {
@@ -510,15 +512,16 @@ describe("TLS of clients", () => {
     const forged = "x-forwarded-client-cert: Hash=1; x_forwarded_client_cert: Hash=2";
     const seenBy = (host: string) =>
       /x-forwarded-client-cert: (.*)\r/.exec(
-        world.ask(`GET /; host: ${host}; ${forged}`, 443, host),
+        world.rawResponse(`GET /; host: ${host}; ${forged}`, 443, host),
       )?.[1];
     const own =
       /^By=spiffe:\/\/mesh\/ns\/default\/sa\/\w+;URI=spiffe:\/\/mesh\/ns\/istio-system\/sa\/edge$/;
     expect(seenBy("inner.example.com")).toMatch(own);
     const names = `Subject="CN=ann, of the shop";URI=`;
     world.certificate = `Hash=${"a".repeat(64)};Cert="pem";${names}`;
-    const [, told, rest] = /^(Hash.*URI=),(.*)$/.exec(seenBy("inner.example.com") ?? "") ?? [];
-    expect(told).toBe(world.certificate);
+    const [, forwardedCert, rest] =
+      /^(Hash.*URI=),(.*)$/.exec(seenBy("inner.example.com") ?? "") ?? [];
+    expect(forwardedCert).toBe(world.certificate);
     expect(rest).toMatch(own);
     expect(seenBy("shop.example.com")).toMatch(own);
     // Where a head has no room for the certificate itself, its names are told.
@@ -528,7 +531,7 @@ describe("TLS of clients", () => {
   });
 
   test("the app is told that its client spoke TLS", () => {
-    const seen = world.ask("GET /; host: a.example.com", 443, "a.example.com");
+    const seen = world.rawResponse("GET /; host: a.example.com", 443, "a.example.com");
     expect(seen).toContain("x-forwarded-proto: https\r\n");
   });
 
@@ -551,28 +554,28 @@ describe("TLS of clients", () => {
 describe("behind proxies that end the client's TLS", () => {
   const servers =
     "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*'], tls: { httpsRedirect: true } }]";
-  const world = new EdgeWorld(
+  const world = new GatewayMesh(
     gateway(servers) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
   );
   const request = (scheme: string): string => `GET /a; host: a; x-forwarded-proto: ${scheme}`;
 
   test("their word decides whether a client is sent to https, and only theirs", () => {
-    expect(world.answer(request("https"))).toBe("301 https://a/a");
+    expect(world.response(request("https"))).toBe("301 https://a/a");
     trustProxies(world, '"numTrustedProxies":1');
-    expect(world.answer(request("https"))).toBe("200 web");
-    expect(world.answer(request("http"))).toBe("301 https://a/a");
-    expect(world.answer("GET /a; host: a")).toBe("301 https://a/a");
+    expect(world.response(request("https"))).toBe("200 web");
+    expect(world.response(request("http"))).toBe("301 https://a/a");
+    expect(world.response("GET /a; host: a")).toBe("301 https://a/a");
   });
 });
 
 test("a route at a gateway can tell apps where a request began, as trusted proxies say", () => {
-  const tells = `http: [{ route: [{ destination: { host: web } }], headers: { request: { set: { x-from: '%DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%' } } } }]`;
-  const world = new EdgeWorld(
+  const setsHeader = `http: [{ route: [{ destination: { host: web } }], headers: { request: { set: { x-from: '%DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%' } } } }]`;
+  const world = new GatewayMesh(
     gateway(HTTP) +
-      rule(`{ hosts: ['*'], gateways: [public.default.svc.cluster.local], ${tells} }`),
+      rule(`{ hosts: ['*'], gateways: [public.default.svc.cluster.local], ${setsHeader} }`),
   );
   const fromOf = (): string | undefined =>
-    /x-from: (.*)\r\n/.exec(world.ask("GET /; host: a; x-forwarded-for: 192.0.2.7"))?.[1];
+    /x-from: (.*)\r\n/.exec(world.rawResponse("GET /; host: a; x-forwarded-for: 192.0.2.7"))?.[1];
   const direct = /^(\S+):\d+ (\S+)$/.exec(fromOf() ?? "") ?? [];
   expect(direct[1]).toBe(direct[2]);
   const spec = '"process":{"agent":true}';
@@ -582,11 +585,11 @@ test("a route at a gateway can tell apps where a request began, as trusted proxi
 });
 
 describe("behind a load balancer that speaks the PROXY protocol", () => {
-  const world = new EdgeWorld(
+  const world = new GatewayMesh(
     gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
   );
   trustProxies(world, '"proxyProtocol":true');
-  const ask = (...pieces: readonly string[]) => {
+  const request = (...pieces: readonly string[]) => {
     const client = world.dial(80, "10.0.0.9");
     for (const piece of pieces) {
       client?.send(piece);
@@ -602,16 +605,16 @@ describe("behind a load balancer that speaks the PROXY protocol", () => {
       [`PROXY TCP4 203.0.113.5 10.0.0.1 4321 80\r\n${GET}`],
       ["PROXY TCP4 203.0.113.5 10.0", ".0.1 4321 80\r\n", GET],
     ])
-      expect(ask(...pieces)?.text).toContain("x-forwarded-for: 203.0.113.5\r\n");
-    expect(ask(`PROXY UNKNOWN\r\n${GET}`)?.text).toContain("x-forwarded-for: 10.0.0.9\r\n");
+      expect(request(...pieces)?.text).toContain("x-forwarded-for: 203.0.113.5\r\n");
+    expect(request(`PROXY UNKNOWN\r\n${GET}`)?.text).toContain("x-forwarded-for: 10.0.0.9\r\n");
     expect(world.mesh.client.records()[0]?.["downstream_remote_address"]).toBe("203.0.113.5:4321");
   });
 
   test("nobody comes in without it", () => {
-    const client = ask(GET);
+    const client = request(GET);
     expect(client?.text).toBe("");
     expect(client?.closed).toBeDefined();
-    const silent = ask();
+    const silent = request();
     world.mesh.clock.pass(60_000);
     expect(silent?.closed).toBeDefined();
     expect(world.mesh.bugs).toEqual([]);
@@ -620,8 +623,8 @@ describe("behind a load balancer that speaks the PROXY protocol", () => {
 
 describe("connections that are not read", () => {
   const servers = "[{ port: { number: 6379, name: redis, protocol: TCP }, hosts: ['*'] }]";
-  const world = (more = ""): EdgeWorld =>
-    new EdgeWorld(
+  const world = (more = ""): GatewayMesh =>
+    new GatewayMesh(
       `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ match: [{ port: 6379 }], route: [{ destination: { host: cache } }] }] }")}
 ${CACHE}${more}`,
     );
@@ -641,7 +644,7 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
   });
 
   test("tell an app nothing of their clients, whatever these write", () => {
-    const edge = new EdgeWorld(
+    const edge = new GatewayMesh(
       `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ route: [{ destination: { host: web } }] }] }")}`,
     );
     const client = edge.dial(6379);
@@ -668,5 +671,5 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
 
 test("hosts without a gateway's Workload, and others than it selects, listen nowhere", () => {
   const other = gateway(HTTP).replace("ingressgateway", "egressgateway");
-  expect(new EdgeWorld(other).answer("GET /; host: a")).toBe("nobody listens");
+  expect(new GatewayMesh(other).response("GET /; host: a")).toBe("nobody listens");
 });

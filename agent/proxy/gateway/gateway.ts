@@ -1,123 +1,145 @@
 // Clients from outside, on a port that the agent serves as a gateway: whether they speak TLS, who ends it, and what carries them on.
 import type { Stream } from "../../base/net/net.ts";
-import type { TlsTerms } from "../../base/net/tls-settings.ts";
+import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import { type GatewayTls, tlsServerFor } from "../../policy/gateway-ports.ts";
 import type { Caller } from "../../policy/request-view.ts";
-import { callerOutside } from "../connection/callers.ts";
-import { hearServerName } from "../connection/server-name.ts";
+import { externalCaller } from "../connection/callers.ts";
+import { readServerName } from "../connection/server-name.ts";
 import {
-  type Came,
-  type GatewayPlace,
-  type Served,
-  servedAt,
+  type ClientInfo,
+  type GatewayAddress,
+  type GatewayListener,
+  gatewayListenerFor,
 } from "../context/gateway-listener.ts";
 import type { MeshView } from "../context/mesh-view.ts";
-import type { EndTls, Plane, Refused } from "../context/proxy-context.ts";
+import type { ProxyContext, Refused, TerminateTls } from "../context/proxy-context.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import { Handshake } from "../inbound/handshake.ts";
-import { GatewayRole } from "./http.ts";
-import { hearSender } from "./proxy-protocol.ts";
-import { carryTcp } from "./tcp.ts";
+import { GatewayHandler } from "./http.ts";
+import { acceptProxyHeader } from "./proxy-protocol.ts";
+import { relayGatewayTcp } from "./tcp.ts";
 
 /** `stream` was just accepted there, or is a member's. */
 export function serveGateway(
-  plane: Plane,
+  proxy: ProxyContext,
   view: MeshView,
-  came: Came,
+  clientInfo: ClientInfo,
   stream: Stream,
-  endTls: EndTls,
+  terminateTls: TerminateTls,
 ): void {
-  const served = servedAt(view, came);
-  if (served === undefined) {
-    plane.refuse(stream, "not_declared", at(came.place));
+  const listener = gatewayListenerFor(view, clientInfo);
+  if (listener === undefined) {
+    proxy.refuse(stream, "not_declared", at(clientInfo.listenAddress));
     return;
   }
-  if (served.gateway.hasProxyHeader !== true || came.member !== undefined) {
-    enter(plane, served, stream, endTls);
+  if (listener.gateway.hasProxyHeader !== true || clientInfo.member !== undefined) {
+    enter(proxy, listener, stream, terminateTls);
     return;
   }
-  const { context } = plane;
-  hearSender(stream, context, (isHeard) => {
-    const now = plane.view && servedAt(plane.view, came); // a swap may have come meanwhile
-    if (!isHeard) plane.refuse(stream, "no_proxy_header", at(came.place));
-    else if (now === undefined) plane.refuse(stream, "not_declared", at(came.place));
+  const { context } = proxy;
+  acceptProxyHeader(stream, context, (hasHeader) => {
+    const now = proxy.view && gatewayListenerFor(proxy.view, clientInfo); // a swap may have come meanwhile
+    if (!hasHeader) proxy.refuse(stream, "no_proxy_header", at(clientInfo.listenAddress));
+    else if (now === undefined) proxy.refuse(stream, "not_declared", at(clientInfo.listenAddress));
     // It is its client's from here on: one client must not use up what the load balancer may have.
-    else if (context.claimRoom(callerOutside(context.shares, stream)))
-      enter(plane, now, stream, endTls);
-    else plane.refuse(stream, "too_many", at(came.place));
+    else if (context.claimCapacity(externalCaller(context.shares, stream)))
+      enter(proxy, now, stream, terminateTls);
+    else proxy.refuse(stream, "too_many", at(clientInfo.listenAddress));
   });
 }
 
-function enter(plane: Plane, served: Served, stream: Stream, endTls: EndTls): void {
-  const caller: Caller = { identity: served.came.member, address: stream.peerAddress };
-  if (served.serves.is === "tls") hearTls(plane, served, caller, stream, endTls);
-  else carry(plane, served, caller, stream);
+function enter(
+  proxy: ProxyContext,
+  listener: GatewayListener,
+  stream: Stream,
+  terminateTls: TerminateTls,
+): void {
+  const caller: Caller = { identity: listener.clientInfo.member, address: stream.peerAddress };
+  if (listener.serves.is === "tls") inspectTls(proxy, listener, caller, stream, terminateTls);
+  else dispatch(proxy, listener, caller, stream);
 }
 
-const at = ({ address = "", port }: GatewayPlace): Refused => ({ destination: { address, port } });
+const at = ({ address = "", port }: GatewayAddress): Refused => ({
+  destination: { address, port },
+});
 
-function carry(plane: Plane, served: Served, caller: Caller, stream: Stream): void {
-  if (served.serves.is !== "http") {
-    carryTcp(plane, served, caller, stream);
+function dispatch(
+  proxy: ProxyContext,
+  listener: GatewayListener,
+  caller: Caller,
+  stream: Stream,
+): void {
+  if (listener.serves.is !== "http") {
+    relayGatewayTcp(proxy, listener, caller, stream);
     return;
   }
-  const { place, tls } = served.came;
+  const { listenAddress, tls } = listener.clientInfo;
   const name =
     tls === undefined ? "" : `tls ${tls.serverName} ${tls.certificate?.slice(0, HASH_CHARS)}`;
-  const key = `gateway ${place.address} ${place.port} ${caller.identity} ${caller.address} ${name}`;
-  const role = served.view.role(key, () => new GatewayRole(plane, served, caller));
-  new HttpConnection(stream, role, plane.context);
+  const key = `gateway ${listenAddress.address} ${listenAddress.port} ${caller.identity} ${caller.address} ${name}`;
+  const handler = listener.view.requestHandler(
+    key,
+    () => new GatewayHandler(proxy, listener, caller),
+  );
+  new HttpConnection(stream, handler, proxy.context);
 }
 
 /** `Hash=` and SHA-256. */
 const HASH_CHARS = 69;
 
-function hearTls(
-  plane: Plane,
-  { came }: Served,
+function inspectTls(
+  proxy: ProxyContext,
+  { clientInfo }: GatewayListener,
   caller: Caller,
   stream: Stream,
-  endTls: EndTls,
+  terminateTls: TerminateTls,
 ): void {
-  const { place } = came;
-  const listening = { place: `gateway ${place.address} ${place.port}`, isNeeded: true };
-  hearServerName(stream, plane.context, listening, (heard) => {
-    if (heard.is !== "hello") {
-      plane.refuse(stream, heard.is, at(place));
+  const { listenAddress } = clientInfo;
+  const options = {
+    destinationKey: `gateway ${listenAddress.address} ${listenAddress.port}`,
+    isNeeded: true,
+  };
+  readServerName(stream, proxy.context, options, (sni) => {
+    if (sni.is !== "hello") {
+      proxy.refuse(stream, sni.is, at(listenAddress));
       return;
     }
-    const { serverName } = heard;
-    const served = plane.view && servedAt(plane.view, { ...came, tls: { serverName } }); // a swap may have come meanwhile
-    const terms = served && termsOf(served);
-    if (served === undefined)
-      plane.refuse(stream, "unknown_server_name", { ...at(place), serverName });
-    else if (terms === undefined) carryTcp(plane, served, caller, stream, true);
+    const { serverName } = sni;
+    const listener =
+      proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // a swap may have come meanwhile
+    const settings = listener && tlsSettingsOf(listener);
+    if (listener === undefined)
+      proxy.refuse(stream, "unknown_server_name", { ...at(listenAddress), serverName });
+    else if (settings === undefined) relayGatewayTcp(proxy, listener, caller, stream, true);
     // Its agent speaks mTLS already: a second one within is for whom it is passed on to.
-    else if (came.member !== undefined) plane.refuse(stream, "unknown_server_name", at(place));
-    else shakeHands(plane, served, caller, terms, stream, endTls);
+    else if (clientInfo.member !== undefined)
+      proxy.refuse(stream, "unknown_server_name", at(listenAddress));
+    else startHandshake(proxy, listener, caller, settings, stream, terminateTls);
   });
 }
 
-const termsOf = ({ gateway, came }: Served): TlsTerms | undefined =>
-  tlsServerFor(gateway.serves as GatewayTls, came.tls?.serverName)?.terms;
+const tlsSettingsOf = ({ gateway, clientInfo }: GatewayListener): TlsSettings | undefined =>
+  tlsServerFor(gateway.serves as GatewayTls, clientInfo.tls?.serverName)?.terms;
 
-function shakeHands(
-  plane: Plane,
-  { came }: Served,
+function startHandshake(
+  proxy: ProxyContext,
+  { clientInfo }: GatewayListener,
   caller: Caller,
-  terms: TlsTerms,
-  carrier: Stream,
-  endTls: EndTls,
+  settings: TlsSettings,
+  transport: Stream,
+  terminateTls: TerminateTls,
 ): void {
-  const { place } = came;
-  const serverName = came.tls?.serverName;
-  new Handshake(plane, carrier, terms, endTls, {
+  const { listenAddress } = clientInfo;
+  const serverName = clientInfo.tls?.serverName;
+  new Handshake(proxy, transport, settings, terminateTls, {
     serverName,
-    proven: (stream, certificate) => {
-      const now = plane.view && servedAt(plane.view, { ...came, tls: { serverName, certificate } });
-      if (now === undefined) plane.refuse(stream, "not_declared", at(place));
-      else carry(plane, now, caller, stream);
+    onEstablished: (stream, certificate) => {
+      const now =
+        proxy.view &&
+        gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName, certificate } });
+      if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
+      else dispatch(proxy, now, caller, stream);
     },
-    refused: (reason) => plane.refuse(carrier, reason, { ...at(place), serverName }),
+    refused: (reason) => proxy.refuse(transport, reason, { ...at(listenAddress), serverName }),
   });
 }

@@ -18,40 +18,40 @@ import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import {
   type GatewayFacts,
+  type GatewayListener,
   gatewayFacts,
   inboundOf,
-  type Served,
-  servedNow,
+  refreshGatewayListener,
 } from "../context/gateway-listener.ts";
-import { CLIENT_CERTIFICATE, fitted } from "../context/identity-headers.ts";
+import { CLIENT_CERTIFICATE, fitCertificate } from "../context/identity-headers.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import { Admission } from "../filters/admission.ts";
-import { admit, lead, mayStay } from "../filters/chain.ts";
+import { admit, reauthorize, route } from "../filters/chain.ts";
 import { allowedIn } from "../filters/ext-authz/client.ts";
 import { amend } from "../filters/ext-authz/mutations.ts";
-import { DelayedAnswer } from "../filters/fault-delay.ts";
+import { DelayedReply } from "../filters/fault-delay.ts";
 import { RouteSteps } from "../filters/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
-import type { HttpRole } from "../http/handler.ts";
-import type { Held } from "../http/paused-request.ts";
+import type { RequestHandler } from "../http/handler.ts";
+import type { Pause } from "../http/paused-request.ts";
 import type { Peers } from "../http/request/access-record.ts";
 import { SCHEME_NAME, takesScheme } from "../http/request/scheme-field.ts";
-import { answerOf, type ForwardPlan, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { type ForwardPlan, type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES, type Failure } from "../upstream/failure.ts";
-import { answerChallenge } from "./acme-challenge.ts";
+import { replyToChallenge } from "./acme-challenge.ts";
 import { dropForged } from "./sanitize-headers.ts";
 
 /** Unless a Telemetry sets `outsideTracesPerSecond`. */
-const OUTSIDE_TRACES_PER_SECOND = 100;
+const EXTERNAL_TRACES_PER_SECOND = 100;
 
-export class GatewayRole implements HttpRole {
-  readonly #plane: Plane;
+export class GatewayHandler implements RequestHandler {
+  readonly #proxy: ProxyContext;
   readonly #caller: Caller;
-  #seen: MeshView;
+  #view: MeshView;
   /** Undefined: the port was a gateway's when the connection began, and is not any more. */
-  #served: Served | undefined;
+  #listener: GatewayListener | undefined;
   #admission: Admission | undefined;
   #routing: GatewayRouting | undefined;
   #families: OutboundFamilies;
@@ -59,104 +59,104 @@ export class GatewayRole implements HttpRole {
   client: string | undefined;
 
   /** Fields of requests that bring none of them: all of a connection's are alike. `member`: by TLS, for an agent. */
-  readonly #usual: { member?: Uint8Array; http?: Uint8Array; https?: Uint8Array } = {};
+  readonly #cachedFields: { member?: Uint8Array; http?: Uint8Array; https?: Uint8Array } = {};
   readonly #isByTls: boolean;
   readonly #isHttp2: boolean;
-  #http2: GatewayRole | undefined;
+  #http2: GatewayHandler | undefined;
 
-  constructor(plane: Plane, served: Served, caller: Caller, isHttp2 = false) {
+  constructor(proxy: ProxyContext, listener: GatewayListener, caller: Caller, isHttp2 = false) {
     this.#isHttp2 = isHttp2;
-    this.#plane = plane;
+    this.#proxy = proxy;
     this.#caller = caller;
-    this.#seen = served.view;
-    this.#families = new OutboundFamilies(plane, served.client.party);
-    this.#isByTls = served.came.tls !== undefined;
-    this.#take(served);
+    this.#view = listener.view;
+    this.#families = new OutboundFamilies(proxy, listener.client.party);
+    this.#isByTls = listener.clientInfo.tls !== undefined;
+    this.#useListener(listener);
   }
 
-  #take(served: Served | undefined): void {
-    this.#served = served;
-    const inbound = served && inboundOf(served);
-    this.#admission = inbound && new Admission(this.#plane, inbound, this.#caller);
-    const serves = served?.serves;
+  #useListener(listener: GatewayListener | undefined): void {
+    this.#listener = listener;
+    const inbound = listener && inboundOf(listener);
+    this.#admission = inbound && new Admission(this.#proxy, inbound, this.#caller);
+    const serves = listener?.serves;
     this.#routing =
-      served !== undefined && serves?.is === "http"
-        ? new GatewayRouting(this.#plane, served, serves, this.#caller, this.#isHttp2)
+      listener !== undefined && serves?.is === "http"
+        ? new GatewayRouting(this.#proxy, listener, serves, this.#caller, this.#isHttp2)
         : undefined;
-    if (served !== undefined)
-      this.#families = new OutboundFamilies(this.#plane, served.client.party);
+    if (listener !== undefined)
+      this.#families = new OutboundFamilies(this.#proxy, listener.client.party);
   }
 
-  get forHttp2(): HttpRole {
-    if (this.#served === undefined) return this;
-    this.#http2 ??= new GatewayRole(this.#plane, this.#served, this.#caller, true);
+  get forHttp2(): RequestHandler {
+    if (this.#listener === undefined) return this;
+    this.#http2 ??= new GatewayHandler(this.#proxy, this.#listener, this.#caller, true);
     return this.#http2;
   }
 
   decide(
     head: RequestHead,
-    held: Held | undefined,
+    pause: Pause | undefined,
     from: Stream,
-  ): ForwardPlan | LocalAnswer | Held {
-    this.renew();
+  ): ForwardPlan | LocalReply | Pause {
+    this.refresh();
     this.client = undefined;
-    if (this.#caller.identity === undefined && this.#served !== undefined)
-      this.#plane.context.traceGate?.limit(
+    if (this.#caller.identity === undefined && this.#listener !== undefined)
+      this.#proxy.context.traceGate?.limit(
         this.tracing,
-        this.#served.client.identity,
+        this.#listener.client.identity,
         head,
-        OUTSIDE_TRACES_PER_SECOND,
+        EXTERNAL_TRACES_PER_SECOND,
       );
-    if (held instanceof DelayedAnswer) return held.answer;
-    const { headView, deps } = this.#plane;
-    if (!this.#isByTls && deps.challengeAnswer !== undefined) {
-      const answer = answerChallenge(head, deps.challengeAnswer);
-      if (answer !== undefined) return answer;
+    if (pause instanceof DelayedReply) return pause.reply;
+    const { headView, deps } = this.#proxy;
+    if (!this.#isByTls && deps.challengeResponse !== undefined) {
+      const reply = replyToChallenge(head, deps.challengeResponse);
+      if (reply !== undefined) return reply;
     }
     const admission = this.#admission;
     const routing = this.#routing;
-    if (admission === undefined || routing === undefined) return answerOf(this.#gone);
+    if (admission === undefined || routing === undefined) return localReply(this.#gone);
     head.scheme = this.#schemeOf(head);
     head.drop(SCHEME_NAME); // fieldsFor() says it anew
     if (this.#caller.identity === undefined) dropForged(head);
-    const stopped = admit(admission, headView, held);
+    const stopped = admit(admission, headView, pause);
     this.client = admission.client;
     if (stopped !== undefined) return stopped;
-    routing.request = held === undefined ? headView : admission.changed(headView, held);
-    const plan = lead(routing, head, held, from);
+    routing.request = pause === undefined ? headView : admission.withMutations(headView, pause);
+    const plan = route(routing, head, pause, from);
     admission.release(head);
     if (plan.is !== "forward") return plan;
-    const amended = held === undefined ? plan : amend(plan, allowedIn(held), head);
+    const amended = pause === undefined ? plan : amend(plan, allowedIn(pause), head);
     return admission.share === undefined ? amended : { ...amended, share: admission.share };
   }
 
   /** A trusted proxy has ended the client's TLS, or the agent of a member knows of one, and says so. */
   #schemeOf(head: RequestHead): RequestHead["scheme"] {
     const forwarded = this.#isBehindProxies ? head.joined("x-forwarded-proto") : undefined;
-    const isHeard = this.#isBehindProxies || this.#caller.identity !== undefined;
-    const told = forwarded ?? (isHeard ? head.joined(SCHEME_NAME) : undefined);
-    const isHttps = told === undefined ? this.#isByTls : told.toLowerCase() === "https";
+    const isTrusted = this.#isBehindProxies || this.#caller.identity !== undefined;
+    const reported = forwarded ?? (isTrusted ? head.joined(SCHEME_NAME) : undefined);
+    const isHttps = reported === undefined ? this.#isByTls : reported.toLowerCase() === "https";
     return isHttps ? "https" : "http";
   }
 
   get #isBehindProxies(): boolean {
-    return this.#served?.gateway.at.trustedProxies !== undefined;
+    return this.#listener?.gateway.at.trustedProxies !== undefined;
   }
 
   /** Where the client came from, behind what it said itself: apps and later hops count from the end. */
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array {
-    const { certificate } = this.#served?.came.tls ?? {};
+    const { certificate } = this.#listener?.clientInfo.tls ?? {};
     const isUsual =
       plan.request.drops.length === 0 &&
       certificate === undefined &&
       !this.#isBehindProxies &&
-      this.#plane.headView.added === undefined &&
+      this.#proxy.headView.added === undefined &&
       head.find("x-forwarded-for") < 0;
     if (!isUsual) return this.#fieldsOf(head, plan, certificate);
     head.drop("x-forwarded-proto");
     const key = head.scheme === "https" && takesScheme(plan) ? "member" : head.scheme;
-    this.#usual[key] ??= this.#fieldsOf(head, plan, certificate);
-    return this.#usual[key];
+    this.#cachedFields[key] ??= this.#fieldsOf(head, plan, certificate);
+    return this.#cachedFields[key];
   }
 
   #fieldsOf(head: RequestHead, plan: ForwardPlan, certificate: string | undefined): Uint8Array {
@@ -170,10 +170,10 @@ export class GatewayRole implements HttpRole {
       head.drop("x-forwarded-proto");
       fields.push(["x-forwarded-proto", head.scheme]);
     }
-    const { added } = this.#plane.headView;
+    const { added } = this.#proxy.headView;
     if (certificate !== undefined) {
       const others = from.length + tail.length + (added?.bytes.length ?? 0);
-      fields.push([CLIENT_CERTIFICATE, fitted(certificate, others)]);
+      fields.push([CLIENT_CERTIFICATE, fitCertificate(certificate, others)]);
     }
     const all = added === undefined ? fields : [...fields, ...added.fields];
     return fieldBytes(drops.length === 0 ? all : all.filter(([name]) => !drops.includes(name)));
@@ -185,32 +185,32 @@ export class GatewayRole implements HttpRole {
   }
 
   get tracing(): Tracing | undefined {
-    return this.#served?.client.telemetry?.tracing?.client;
+    return this.#listener?.client.telemetry?.tracing?.client;
   }
 
   get takesGrpcWeb(): boolean {
-    const serves = this.#served?.serves;
+    const serves = this.#listener?.serves;
     return serves?.is === "http" && serves.takesGrpcWeb === true;
   }
 
-  mayStay(request: RequestView): boolean {
-    this.renew();
-    return this.#admission !== undefined && mayStay(this.#admission, request);
+  reauthorize(request: RequestView): boolean {
+    this.refresh();
+    return this.#admission !== undefined && reauthorize(this.#admission, request);
   }
 
   tunnelFacts(): { readonly gateway: GatewayFacts } | undefined {
-    return this.#served && { gateway: gatewayFacts(this.#served) };
+    return this.#listener && { gateway: gatewayFacts(this.#listener) };
   }
 
-  get isOver(): boolean {
-    return this.#served === undefined;
+  get isObsolete(): boolean {
+    return this.#listener === undefined;
   }
 
-  renew(): void {
-    const { view } = this.#plane;
-    if (view === undefined || view === this.#seen) return;
-    this.#seen = view;
-    this.#take(this.#served && servedNow(view, this.#served));
+  refresh(): void {
+    const { view } = this.#proxy;
+    if (view === undefined || view === this.#view) return;
+    this.#view = view;
+    this.#useListener(this.#listener && refreshGatewayListener(view, this.#listener));
   }
 
   familyOf(exchange: Exchange): RequestFamily {
@@ -218,18 +218,23 @@ export class GatewayRole implements HttpRole {
   }
 
   peersOf(downstream: Stream): Peers {
-    return peersAt(this.#served, this.#caller, downstream);
+    return peersAt(this.#listener, this.#caller, downstream);
   }
 }
 
-const peersAt = (served: Served | undefined, caller: Caller, downstream: Stream): Peers => {
-  const { appAddress = "", appPort = 0 } = served?.gateway.at ?? {};
+const peersAt = (
+  listener: GatewayListener | undefined,
+  caller: Caller,
+  downstream: Stream,
+): Peers => {
+  const { appAddress = "", appPort = 0 } = listener?.gateway.at ?? {};
   return {
     downstreamAddress: `${downstream.peerAddress}:${downstream.peerPort}`,
     downstreamIdentity: caller.identity,
     localAddress: `${appAddress}:${appPort}`,
-    serverName: served?.came.tls?.serverName,
-    certificate: served?.came.tls?.certificate ?? (caller.identity && `URI=${caller.identity}`),
+    serverName: listener?.clientInfo.tls?.serverName,
+    certificate:
+      listener?.clientInfo.tls?.certificate ?? (caller.identity && `URI=${caller.identity}`),
   };
 };
 
@@ -249,22 +254,29 @@ class GatewayRouting extends RouteSteps {
   request: RequestView;
   readonly #caller: Caller;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
-  readonly #served: Served;
+  readonly #listener: GatewayListener;
   /** Some server of the port does not take its clients as this one does. */
-  readonly #isGuarded: boolean;
+  readonly #hasOtherSettings: boolean;
 
-  constructor(plane: Plane, served: Served, http: GatewayHttp, caller: Caller, isHttp2: boolean) {
-    super(plane, served.client, isHttp2);
-    const port = served.gateway.serves;
+  constructor(
+    proxy: ProxyContext,
+    listener: GatewayListener,
+    http: GatewayHttp,
+    caller: Caller,
+    isHttp2: boolean,
+  ) {
+    super(proxy, listener.client, isHttp2);
+    const port = listener.gateway.serves;
     this.#caller = caller;
-    this.request = plane.headView;
-    this.#served = served;
+    this.request = proxy.headView;
+    this.#listener = listener;
     this.#hosts = virtualHostsOf(http);
-    this.#isGuarded = port.is === "tls" && port.servers.some((one) => !this.#takesAlike(one));
+    this.#hasOtherSettings =
+      port.is === "tls" && port.servers.some((one) => !this.#acceptsAlike(one));
   }
 
   peersOf(from: Stream): Peers {
-    return peersAt(this.#served, this.#caller, from);
+    return peersAt(this.#listener, this.#caller, from);
   }
 
   protected override clientOf(from: Stream): string {
@@ -276,7 +288,7 @@ class GatewayRouting extends RouteSteps {
   get #address(): string {
     return clientAddress({
       caller: this.#caller,
-      destination: reachedPort(this.#served.gateway.at),
+      destination: reachedPort(this.#listener.gateway.at),
       request: this.request,
     });
   }
@@ -286,38 +298,41 @@ class GatewayRouting extends RouteSteps {
     route: HttpRoute,
     head: RequestHead,
     from: Stream,
-  ): ForwardPlan | LocalAnswer | Held {
+  ): ForwardPlan | LocalReply | Pause {
     const plan = super.balance(route, head, from);
-    const isProxied = this.#served.gateway.at.trustedProxies !== undefined;
+    const isProxied = this.#listener.gateway.at.trustedProxies !== undefined;
     if (!isProxied || plan.is !== "forward" || plan.cluster?.view.hashKey === undefined)
       return plan;
     return { ...plan, source: this.#address };
   }
 
   /** It asks the same certificates of its clients, and reads their requests. */
-  #takesAlike({ terms, serves, isApart }: GatewayTlsServer): boolean {
+  #acceptsAlike({ terms, serves, isApart }: GatewayTlsServer): boolean {
     const isRead = terms !== undefined && serves.is === "http" && isApart !== true;
-    return isRead && JSON.stringify(terms.clients) === JSON.stringify(this.#served.asksClients);
+    return (
+      isRead && JSON.stringify(terms.clients) === JSON.stringify(this.#listener.clientRequirements)
+    );
   }
 
-  find(): HttpRoute | LocalAnswer {
+  find(): HttpRoute | LocalReply {
     const host = this.#hosts.find(this.request.authority);
-    if ((this.#isGuarded || host === undefined) && this.#isElsewhere(host === undefined))
-      return answerOf(FAILURES.misdirected);
-    if (host === undefined) return answerOf(FAILURES.no_route);
+    if ((this.#hasOtherSettings || host === undefined) && this.#isMisdirected(host === undefined))
+      return localReply(FAILURES.misdirected);
+    if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
-    return host.routes.find(this.request) ?? answerOf(FAILURES.no_route);
+    return host.routes.find(this.request) ?? localReply(FAILURES.no_route);
   }
 
   /** Browsers use a connection for every host that its certificate is for. This host has another server at the port, and that one alone checks
    *  its clients as it should, or passes them on to the host's own. */
-  #isElsewhere(isUnknown: boolean): boolean {
-    const { gateway, came } = this.#served;
+  #isMisdirected(isUnknown: boolean): boolean {
+    const { gateway, clientInfo } = this.#listener;
     const port = gateway.serves;
     if (port.is !== "tls") return false;
     const server = tlsServerFor(port, bareHost(this.request.authority));
-    if (server === undefined || server === tlsServerFor(port, came.tls?.serverName)) return false;
-    return isUnknown || !this.#takesAlike(server);
+    if (server === undefined || server === tlsServerFor(port, clientInfo.tls?.serverName))
+      return false;
+    return isUnknown || !this.#acceptsAlike(server);
   }
 }
 

@@ -6,33 +6,33 @@ import type { MovableConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 
 /** Stores copies of the relays' sockets. Returns the call that discards them, or undefined if they were not stored. */
-export type KeepRelays = (relays: readonly MovedRelay[]) => (() => void) | undefined;
+export type StoreRelays = (relays: readonly MovedRelay[]) => (() => void) | undefined;
 
 const SWEEP_MS = 1_000;
 /** A restored relay is old enough already. */
 const SWEEP_SOON_MS = 100;
 const AGE_MIN_MS = 1_000;
 /** One message passes 253 descriptors, and a relay has two at most. */
-export const PARCEL_RELAYS_MAX = 126;
+export const BATCH_RELAYS_MAX = 126;
 
-interface Parcel {
+interface Batch {
   readonly members: Map<MovableConnection, MovedRelay>;
   readonly size: number;
   discard(): void;
 }
 
-export class RelayKeeper {
+export class RelayCheckpointer {
   readonly #context: ThreadContext;
-  readonly #keep: KeepRelays;
+  readonly #storeRelays: StoreRelays;
   readonly #sweep: Deadline;
-  readonly #parcels = new Set<Parcel>();
+  readonly #batches = new Set<Batch>();
   /** Undefined for a relay that cannot be kept. */
-  readonly #known = new Map<MovableConnection, Parcel | undefined>();
+  readonly #known = new Map<MovableConnection, Batch | undefined>();
   #isStopped = false;
 
-  constructor(context: ThreadContext, keep: KeepRelays) {
+  constructor(context: ThreadContext, storeRelays: StoreRelays) {
     this.#context = context;
-    this.#keep = keep;
+    this.#storeRelays = storeRelays;
     this.#sweep = context.deadline(() => this.#run());
   }
 
@@ -42,11 +42,11 @@ export class RelayKeeper {
   }
 
   ended(relay: MovableConnection): void {
-    const parcel = this.#known.get(relay);
+    const batch = this.#known.get(relay);
     this.#known.delete(relay);
-    if (parcel === undefined) return;
-    parcel.members.delete(relay);
-    if (parcel.members.size === 0) this.#discard(parcel);
+    if (batch === undefined) return;
+    batch.members.delete(relay);
+    if (batch.members.size === 0) this.#discard(batch);
     else this.opened(false);
   }
 
@@ -59,13 +59,13 @@ export class RelayKeeper {
   #run(): void {
     const fresh = this.#findFresh();
     // A parcel holds the sockets of its ended relays too, and the manager takes a limited number of parcels.
-    const isStale = ({ members, size }: Parcel): boolean =>
-      members.size <= 0.75 * size || (fresh.length > 0 && size < PARCEL_RELAYS_MAX / 2);
-    const stale = [...this.#parcels].filter(isStale);
+    const isStale = ({ members, size }: Batch): boolean =>
+      members.size <= 0.75 * size || (fresh.length > 0 && size < BATCH_RELAYS_MAX / 2);
+    const stale = [...this.#batches].filter(isStale);
     const all = [...fresh, ...stale.flatMap(({ members }) => [...members])];
-    for (let at = 0; at < all.length; at += PARCEL_RELAYS_MAX)
-      if (!this.#store(new Map(all.slice(at, at + PARCEL_RELAYS_MAX)))) break;
-    for (const parcel of stale) if (parcel.members.size === 0) this.#discard(parcel);
+    for (let at = 0; at < all.length; at += BATCH_RELAYS_MAX)
+      if (!this.#store(new Map(all.slice(at, at + BATCH_RELAYS_MAX)))) break;
+    for (const batch of stale) if (batch.members.size === 0) this.#discard(batch);
   }
 
   #findFresh(): (readonly [MovableConnection, MovedRelay])[] {
@@ -80,25 +80,25 @@ export class RelayKeeper {
     return fresh;
   }
 
-  #store(members: Parcel["members"]): boolean {
-    const discard = this.#keep([...members.values()]);
+  #store(members: Batch["members"]): boolean {
+    const discard = this.#storeRelays([...members.values()]);
     if (discard === undefined) {
       this.opened(false);
       return false;
     }
-    const parcel = { members, size: members.size, discard };
-    this.#parcels.add(parcel);
+    const batch = { members, size: members.size, discard };
+    this.#batches.add(batch);
     for (const relay of members.keys()) {
       const before = this.#known.get(relay);
       if (before === undefined) relay.markKept();
       else before.members.delete(relay);
-      this.#known.set(relay, parcel);
+      this.#known.set(relay, batch);
     }
     return true;
   }
 
-  #discard(parcel: Parcel): void {
-    this.#parcels.delete(parcel);
-    parcel.discard();
+  #discard(batch: Batch): void {
+    this.#batches.delete(batch);
+    batch.discard();
   }
 }

@@ -173,7 +173,7 @@ describe("policy", () => {
 
 describe("a hostile member", () => {
   /** The caller's agent is away for 5 s. Returns what the member learns by asking with that identity. */
-  function ask(as: string, change: (link: MovedLink) => Partial<Resume>) {
+  function tryResume(as: string, change: (link: MovedLink) => Partial<Resume>) {
     const mesh = meshFor("mesh");
     const pair = mesh.connect("mesh");
     expectAlive(mesh, pair);
@@ -190,15 +190,15 @@ describe("a hostile member", () => {
     );
     hostile.send(writeControl(CONTROL.resume, writeResume({ ...link, ...change(link) })));
     mesh.pass(9_000);
-    return { mesh, pair, answer: hostile.text.charCodeAt(2) };
+    return { mesh, pair, reply: hostile.text.charCodeAt(2) };
   }
 
   test("learns nothing and disturbs nothing with a stolen id and its own identity, or with the identity and a wrong id", () => {
-    for (const { mesh, pair, answer } of [
-      ask(`${CLIENT_ID}-2`, () => ({})),
-      ask(CLIENT_ID, () => ({ id: "0".repeat(32) })),
+    for (const { mesh, pair, reply } of [
+      tryResume(`${CLIENT_ID}-2`, () => ({})),
+      tryResume(CLIENT_ID, () => ({ id: "0".repeat(32) })),
     ]) {
-      expect(answer).toBe(CONTROL.unknown);
+      expect(reply).toBe(CONTROL.unknown);
       expectAlive(mesh, pair);
     }
   });
@@ -206,8 +206,8 @@ describe("a hostile member", () => {
   test.each([{ sent: 3 }, { sent: 5 }, { received: 0 }, { received: 2 ** 63 }])(
     "that owns the link and lies about an offset gets a reset: %j",
     (lie) => {
-      const { pair, answer, mesh } = ask(CLIENT_ID, () => lie);
-      expect([answer, pair.app.closed, mesh.called.lost]).toEqual([
+      const { pair, reply, mesh } = tryResume(CLIENT_ID, () => lie);
+      expect([reply, pair.app.closed, mesh.called.lost]).toEqual([
         CONTROL.abort,
         RESET,
         ["bytes_lost"],
@@ -419,11 +419,11 @@ test("offsets beyond 4 GiB are compared exactly", () => {
   const mesh = meshFor("mesh");
   const pair = mesh.connect("mesh");
   mesh.pass(KEPT_AFTER_MS);
-  const far = 2 ** 40 + 2 ** 31 + 5;
+  const large = 2 ** 40 + 2 ** 31 + 5;
   for (const host of mesh.hosts) {
     for (const { down, up } of [...host.store].flat())
       for (const { end } of [down, up])
-        if (end.is === "link") Object.assign(end, { sent: far, received: far });
+        if (end.is === "link") Object.assign(end, { sent: large, received: large });
     host.kill(100);
   }
   mesh.pass(1_000);

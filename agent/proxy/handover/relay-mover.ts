@@ -3,50 +3,50 @@
 import type { Timer } from "../../base/clock.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { MovedRelay, MovedSide, MovedSocket } from "../../base/net/relay-state.ts";
-import type { Link } from "../../protocol/mesh/tcp/resumable-stream.ts";
-import type { Links, ResumeRequest } from "../../protocol/mesh/tcp/resumable-streams.ts";
-import type { Wire } from "../../protocol/mesh/tcp/transport.ts";
+import type { ResumableStream } from "../../protocol/mesh/tcp/resumable-stream.ts";
+import type { ResumableStreams, ResumeRequest } from "../../protocol/mesh/tcp/resumable-streams.ts";
+import type { Transport } from "../../protocol/mesh/tcp/transport.ts";
 import type { MovableConnection } from "../connection/open-connections.ts";
 import type { RelayMoves } from "../connection/thread-context.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import { type KeepRelays, RelayKeeper } from "./relay-checkpoint.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import { RelayCheckpointer, type StoreRelays } from "./relay-checkpoint.ts";
 import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
 
 export interface RelayMoverDeps {
-  readonly links: Links;
+  readonly links: ResumableStreams;
   /** The stream of a descriptor that has come to this thread. */
   openSocket(socket: MovedSocket): Stream;
   park(relay: MovedRelay): void;
   /** Takes the parked relay of that key. `answer` follows within seconds, never inside this call. */
-  claim(key: string, answer: (relay: MovedRelay | undefined) => void): void;
+  claim(key: string, done: (relay: MovedRelay | undefined) => void): void;
   /** Absent: no service manager keeps sockets. */
-  readonly keep?: KeepRelays | undefined;
+  readonly storeRelays?: StoreRelays | undefined;
   /** `reason`: a label of ironmesh_connections_lost_total. */
   onLost(reason: string): void;
 }
 
-const LOOK_MS = 50;
+const POLL_MS = 50;
 /** After the relays that could move have left: later ones were young, or their peers declined. */
-const LOOK_LATER_MS = 250;
+const SLOW_POLL_MS = 250;
 /** In an upgrade, per look. Each link costs the successor a handshake, and a relay that waits for one is paused. */
-const PACE = 32;
+const MOVES_PER_POLL = 32;
 
 export class RelayMover implements RelayMoves {
-  readonly links: Links;
+  readonly links: ResumableStreams;
   isStranded = false;
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #deps: RelayMoverDeps;
-  readonly #keeper: RelayKeeper | undefined;
-  readonly #asked = new WeakSet<MovableConnection>();
-  #look: Timer | undefined;
+  readonly #checkpointer: RelayCheckpointer | undefined;
+  readonly #moveRequested = new WeakSet<MovableConnection>();
+  #poll: Timer | undefined;
   #claims = 0;
 
-  constructor(plane: Plane, deps: RelayMoverDeps) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext, deps: RelayMoverDeps) {
+    this.#proxy = proxy;
     this.#deps = deps;
     this.links = deps.links;
-    this.#keeper = deps.keep && new RelayKeeper(plane.context, deps.keep);
-    plane.context.moves = this;
+    this.#checkpointer = deps.storeRelays && new RelayCheckpointer(proxy.context, deps.storeRelays);
+    proxy.context.moves = this;
   }
 
   /** No relay is on its way to this thread, and peers have read what it sent. */
@@ -55,10 +55,10 @@ export class RelayMover implements RelayMoves {
   }
 
   opened(): void {
-    this.#keeper?.opened(false);
+    this.#checkpointer?.opened(false);
   }
   ended(relay: MovableConnection): void {
-    this.#keeper?.ended(relay);
+    this.#checkpointer?.ended(relay);
   }
   park(relay: MovedRelay): void {
     this.#deps.park(relay);
@@ -68,18 +68,18 @@ export class RelayMover implements RelayMoves {
 
   /** Calls `run` once only relays that can move are open. */
   whenOnlyMovable(run: () => void): void {
-    const { context, deps } = this.#plane;
+    const { context, deps } = this.#proxy;
     if (context.open.all().every(({ movable }) => movable?.canMove === true)) run();
-    else this.#look = deps.wheel.after(LOOK_MS, () => this.whenOnlyMovable(run));
+    else this.#poll = deps.wheel.after(POLL_MS, () => this.whenOnlyMovable(run));
   }
 
   /** Parks every relay that can move, now and later. With `limitMs` all go at once, and connections that are left after it are reset. */
   moveOut(limitMs?: number): void {
-    this.#keeper?.stop();
-    this.#look?.cancel();
-    this.#moveSome(limitMs === undefined ? PACE : Number.POSITIVE_INFINITY);
+    this.#checkpointer?.stop();
+    this.#poll?.cancel();
+    this.#moveSome(limitMs === undefined ? MOVES_PER_POLL : Number.POSITIVE_INFINITY);
     if (limitMs === undefined) return;
-    const { context, deps } = this.#plane;
+    const { context, deps } = this.#proxy;
     deps.wheel.after(limitMs, () => {
       for (const connection of context.open.all()) connection.cut();
     });
@@ -88,22 +88,22 @@ export class RelayMover implements RelayMoves {
   /** Relays stay here until they end, and peers that ask to pause one are declined. */
   strand(): void {
     this.isStranded = true;
-    this.#keeper?.stop();
-    this.#look?.cancel();
+    this.#checkpointer?.stop();
+    this.#poll?.cancel();
   }
 
   #moveSome(most: number): void {
-    const { context, deps } = this.#plane;
+    const { context, deps } = this.#proxy;
     let left = most;
     const isPaced = most < Number.POSITIVE_INFINITY;
     const next = (): void => this.#moveSome(most);
     for (const { movable: relay } of context.open.all()) {
       if (relay?.canMove !== true) continue;
-      if (!this.#asked.has(relay) && left-- <= 0) break;
-      this.#asked.add(relay);
+      if (!this.#moveRequested.has(relay) && left-- <= 0) break;
+      this.#moveRequested.add(relay);
       relay.move();
     }
-    this.#look = deps.wheel.after(isPaced && left === most ? LOOK_LATER_MS : LOOK_MS, next);
+    this.#poll = deps.wheel.after(isPaced && left === most ? SLOW_POLL_MS : POLL_MS, next);
   }
 
   // ---- coming
@@ -120,7 +120,7 @@ export class RelayMover implements RelayMoves {
     });
   }
 
-  #resume(relay: MovedRelay, { wire, offsets, settle }: ResumeRequest): void {
+  #resume(relay: MovedRelay, { transport: wire, offsets, settle }: ResumeRequest): void {
     const { end } = relay.down;
     if (!wire.isOpen) {
       this.park(relay); // the peer may ask again
@@ -140,15 +140,15 @@ export class RelayMover implements RelayMoves {
   /** Writes the access record of a parked relay that was reset, and counts it as closed. */
   recordLost(moved: MovedRelay): void {
     try {
-      recordLostRelay(this.#plane, moved);
+      recordLostRelay(this.#proxy, moved);
     } catch (error) {
-      this.#plane.deps.bug(error);
+      this.#proxy.deps.bug(error);
     }
   }
 
   /** Continues a parked relay. `wire`: the connection of a peer whose offsets agree. */
-  adopt(moved: MovedRelay, wire?: Wire): void {
-    let link: Link | undefined;
+  adopt(moved: MovedRelay, wire?: Transport): void {
+    let link: ResumableStream | undefined;
     const open = ({ end, unread }: MovedSide): Stream => {
       if (end.is === "socket") return this.#deps.openSocket(end);
       link = this.links.restore(end, unread, wire);
@@ -157,13 +157,13 @@ export class RelayMover implements RelayMoves {
     const [down, up] = [open(moved.down), open(moved.up)];
     let failure: string | undefined = "bug";
     try {
-      failure = restoreRelay(this.#plane, { moved, down, up });
+      failure = restoreRelay(this.#proxy, { moved, down, up });
     } catch (error) {
-      this.#plane.deps.bug(error);
+      this.#proxy.deps.bug(error);
     }
     if (failure === undefined) {
-      link?.goOn();
-      this.#keeper?.opened(true);
+      link?.activate();
+      this.#checkpointer?.opened(true);
       return;
     }
     down.reset();

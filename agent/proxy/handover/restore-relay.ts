@@ -4,14 +4,18 @@ import { IGNORE, type Stream } from "../../base/net/net.ts";
 import type { MovedRelay } from "../../base/net/relay-state.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import type { Share } from "../connection/caller-shares.ts";
-import { callerOfPeer, callerOfProgram, callerOutside } from "../connection/callers.ts";
-import { Relay, type Restored } from "../connection/relay.ts";
-import { callerOf, type Inbound, type InboundFacts, inboundAgain } from "../context/arrival.ts";
-import { type GatewayFacts, inboundOf, servedAgain } from "../context/gateway-listener.ts";
+import { callerOfPeer, callerOfProgram, externalCaller } from "../connection/callers.ts";
+import { Relay, type RestoredRelay } from "../connection/relay.ts";
+import { callerOf, type Inbound, type InboundFacts, restoreInbound } from "../context/arrival.ts";
+import {
+  type GatewayFacts,
+  inboundOf,
+  restoreGatewayListener,
+} from "../context/gateway-listener.ts";
 import type { MeshView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import { Admission } from "../filters/admission.ts";
-import { mayStay } from "../filters/chain.ts";
+import { reauthorize } from "../filters/chain.ts";
 import { isAllowedAt } from "../gateway/tcp.ts";
 import { viewOf } from "../http/request/head-view.ts";
 import type { TunnelFacts } from "../http/tunnel.ts";
@@ -34,29 +38,32 @@ type Facts = InboundTcpFacts | OutboundTcpFacts | TunnelFacts<TunnelRole>;
 export type RestoreFailure = "denied" | "overflow";
 
 /** Returns why the relay cannot go on; the caller then resets its streams. Undefined: it goes on. */
-export function restoreRelay(plane: Plane, restored: Restored): RestoreFailure | undefined {
-  const { view, context } = plane;
+export function restoreRelay(
+  proxy: ProxyContext,
+  restored: RestoredRelay,
+): RestoreFailure | undefined {
+  const { view, context } = proxy;
   const facts = restored.moved.facts as Facts;
   if (view === undefined) return "denied";
-  if (!context.claimRoom(shareOf(plane, view, facts, restored.down))) return "overflow";
-  const failure = restoreBy(plane, view, facts, restored);
+  if (!context.claimCapacity(shareOf(proxy, view, facts, restored.down))) return "overflow";
+  const failure = restoreBy(proxy, view, facts, restored);
   context.dropClaim();
   return failure;
 }
 
 /** Otherwise a peer could keep a connection out of the access log by pausing it for ever. A tunnel was logged with its 101. */
-export function recordLostRelay(plane: Plane, moved: MovedRelay): void {
-  const { view } = plane;
+export function recordLostRelay(proxy: ProxyContext, moved: MovedRelay): void {
+  const { view } = proxy;
   const facts = moved.facts as Facts;
   if (view === undefined || facts.is === "tunnel") return;
   const down = closedStreamOf(moved);
   if (facts.is === "outbound") {
-    recordLostOutboundTcp(plane, view.clientOf(facts.client), facts, { moved, down });
+    recordLostOutboundTcp(proxy, view.clientOf(facts.client), facts, { moved, down });
     return;
   }
-  const inbound = inboundAgain(view, facts);
+  const inbound = restoreInbound(view, facts);
   if (inbound !== undefined)
-    recordLostInboundTcp(plane, inbound, facts, callerOf(facts.arrival, down), { moved, down });
+    recordLostInboundTcp(proxy, inbound, facts, callerOf(facts.arrival, down), { moved, down });
 }
 
 const closedStreamOf = ({ down: { end } }: MovedRelay): Stream => ({
@@ -66,7 +73,7 @@ const closedStreamOf = ({ down: { end } }: MovedRelay): Stream => ({
 });
 
 function shareOf(
-  { context: { shares } }: Plane,
+  { context: { shares } }: ProxyContext,
   view: MeshView,
   facts: Facts,
   down: Stream,
@@ -76,7 +83,7 @@ function shareOf(
   if (client !== undefined && gateway === undefined)
     return callerOfProgram(shares, view.clientOf(client));
   return down.mesh === undefined
-    ? callerOutside(shares, down)
+    ? externalCaller(shares, down)
     : callerOfPeer(shares, down.mesh, down);
 }
 
@@ -84,58 +91,58 @@ const clientIn = ({ client, gateway }: OutboundTcpFacts): TunnelRole =>
   gateway === undefined ? { client } : { gateway };
 
 function restoreBy(
-  plane: Plane,
+  proxy: ProxyContext,
   view: MeshView,
   facts: Facts,
-  restored: Restored,
+  restored: RestoredRelay,
 ): RestoreFailure | undefined {
   const { down } = restored;
-  if (facts.is === "tunnel") return restoreTunnel(plane, facts, restored);
+  if (facts.is === "tunnel") return restoreTunnel(proxy, facts, restored);
   if (facts.is === "inbound") {
-    const inbound = inboundAgain(view, facts);
+    const inbound = restoreInbound(view, facts);
     if (inbound === undefined) return "denied";
-    return restoreInboundTcp(plane, inbound, facts, callerOf(facts.arrival, down), restored);
+    return restoreInboundTcp(proxy, inbound, facts, callerOf(facts.arrival, down), restored);
   }
   const { gateway } = facts;
   const isAllowed =
     gateway &&
     ((): boolean => {
-      const served = plane.view && servedAgain(plane.view, gateway);
-      return isAllowedAt(plane, served, clientAt(gateway, down), false);
+      const listener = proxy.view && restoreGatewayListener(proxy.view, gateway);
+      return isAllowedAt(proxy, listener, clientAt(gateway, down), false);
     });
   if (isAllowed?.() === false) {
-    recordLostRelay(plane, restored.moved);
+    recordLostRelay(proxy, restored.moved);
     return "denied";
   }
   const client = view.clientOf(facts.client);
-  return restoreOutboundTcp(plane, client, facts, restored, isAllowed) ? undefined : "overflow";
+  return restoreOutboundTcp(proxy, client, facts, restored, isAllowed) ? undefined : "overflow";
 }
 
-const clientAt = ({ came }: GatewayFacts, { peerAddress }: Stream): Caller => ({
-  identity: came.member,
+const clientAt = ({ clientInfo }: GatewayFacts, { peerAddress }: Stream): Caller => ({
+  identity: clientInfo.member,
   address: peerAddress,
 });
 
 function restoreTunnel(
-  plane: Plane,
+  proxy: ProxyContext,
   facts: TunnelFacts<TunnelRole>,
-  restored: Restored,
+  restored: RestoredRelay,
 ): RestoreFailure | undefined {
   const { down } = restored;
   const { inbound, gateway } = facts.role;
   const request = viewOf(facts.request);
   const admits = (port: Inbound | undefined, caller: Caller): boolean =>
-    port !== undefined && mayStay(new Admission(plane, port, caller), request);
+    port !== undefined && reauthorize(new Admission(proxy, port, caller), request);
   const isAllowed = (): boolean => {
-    const { view } = plane;
+    const { view } = proxy;
     if (inbound !== undefined)
-      return admits(view && inboundAgain(view, inbound), callerOf(inbound.arrival, down));
+      return admits(view && restoreInbound(view, inbound), callerOf(inbound.arrival, down));
     if (gateway === undefined) return true; // the called agent decides
-    const served = view && servedAgain(view, gateway);
-    return admits(served && inboundOf(served), clientAt(gateway, down));
+    const listener = view && restoreGatewayListener(view, gateway);
+    return admits(listener && inboundOf(listener), clientAt(gateway, down));
   };
   if (!isAllowed()) return "denied";
-  const hooks = { ended() {}, mayStay: isAllowed, facts: () => facts };
-  new Relay(down, plane.context, hooks).restore(restored);
+  const hooks = { ended() {}, reauthorize: isAllowed, facts: () => facts };
+  new Relay(down, proxy.context, hooks).restore(restored);
   return undefined;
 }

@@ -8,17 +8,17 @@ import type { Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import {
+  type AttemptFailure,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
-  type TryFailure,
 } from "../../resilience/retry.ts";
-import { Outbox } from "../buffers/send-buffer.ts";
-import type { Greetings, Greets } from "../connection/upstream-preamble.ts";
+import { SendBuffer } from "../buffers/send-buffer.ts";
+import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import { FAILURES, type Failure } from "../upstream/failure.ts";
-import type { Asker, HttpUpstream, Target } from "../upstream/http-upstream.ts";
+import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
-import { type Client, keepForClient } from "./ntlm-pinning.ts";
+import { type Client, pinToClient } from "./ntlm-pinning.ts";
 import { LIMITED_FIELD } from "./request/denial.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
 import { lineOfBytes, type RequestLine } from "./request/request-line.ts";
@@ -38,15 +38,15 @@ type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 /** The connection that the request came by. */
 export interface Requester extends Client {
   /** Its client has ended its direction, or is gone altogether, and the request at hand is its last. */
-  readonly hasSaidAll: boolean;
+  readonly hasHalfClosed: boolean;
   /** Addresses that an upstream may be told of its client. */
-  greets(greetings: Greetings | undefined): Greets | undefined;
+  preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined;
   /** The app hung up when it heard that its client has ended: it took it for gone. */
   hangUp(): void;
 }
 
 /** The request that is tried. */
-interface Tried extends Asker {
+interface AttemptedRequest extends UpstreamListener {
   readonly connection: Requester;
   readonly plan: ForwardPlan | undefined;
   readonly upgrade: RequestView | undefined;
@@ -61,11 +61,11 @@ interface Tried extends Asker {
   cut(): void;
 }
 
-export class Tries implements Waiter {
-  readonly #exchange: Tried;
+export class Attempts implements Waiter {
+  readonly #exchange: AttemptedRequest;
   readonly #context: RequestContext;
   /** The request, as far as it is unsent or may have to be sent again. */
-  readonly #outbox: Outbox;
+  readonly #sendBuffer: SendBuffer;
   readonly #retries: Retries;
   #state: State = "idle";
   #upstream: HttpUpstream | undefined;
@@ -81,7 +81,7 @@ export class Tries implements Waiter {
   /** A field for the client, by which it is led to the same endpoint again. */
   newCookie: string | undefined;
   /** It goes on in HTTP/1.0, behind which an app may close without a word. */
-  #isInOldVersion = false;
+  #isHttp10 = false;
   /** After a pooled connection died under a request: only a new one is sure to be alive. */
   #wantsNewConnection = false;
   #refusals = 0;
@@ -91,10 +91,10 @@ export class Tries implements Waiter {
   /** When names are waited for no longer. */
   #namesDueMs = NEVER;
 
-  constructor(exchange: Tried, context: RequestContext) {
+  constructor(exchange: AttemptedRequest, context: RequestContext) {
     this.#exchange = exchange;
     this.#context = context;
-    this.#outbox = new Outbox(context.buffers);
+    this.#sendBuffer = new SendBuffer(context.buffers);
     this.#retries = new Retries(context.deps.random);
   }
 
@@ -108,12 +108,12 @@ export class Tries implements Waiter {
     this.#refusals = 0;
     this.#namesDueMs = NEVER;
     this.#retries.reset();
-    this.#outbox.keep(this.#context.config.replayBytesMax);
+    this.#sendBuffer.retain(this.#context.config.replayBytesMax);
   }
 
   /** Before the first try: `head` is another's afterwards. */
-  steer({ cluster, source }: ForwardPlan, head: RequestHead, downstream: Stream): void {
-    this.#isInOldVersion = head.hostField < 0;
+  computeHash({ cluster, source }: ForwardPlan, head: RequestHead, downstream: Stream): void {
+    this.#isHttp10 = head.hostField < 0;
     const key = cluster?.view.hashKey;
     this.#hash = undefined;
     this.newCookie = undefined;
@@ -131,12 +131,12 @@ export class Tries implements Waiter {
 
   /** The request is on its way to the last byte. */
   get isSent(): boolean {
-    return this.#outbox.unsentBytes === 0;
+    return this.#sendBuffer.unsentBytes === 0;
   }
 
   /** All that the route's policy allows were made. */
-  get areSpent(): boolean {
-    return this.#retries.areSpent(this.#exchange.plan);
+  get areExhausted(): boolean {
+    return this.#retries.areExhausted(this.#exchange.plan);
   }
 
   /** How often an app was asked. */
@@ -145,32 +145,32 @@ export class Tries implements Waiter {
   }
 
   /** An upstream failed it, and it was tried again. */
-  get wereMany(): boolean {
+  get wasRetried(): boolean {
     return this.#retries.count > 0;
   }
 
   /** From the copy for retries, until end(). Empty: the request was too large for one. */
   readLine(): RequestLine {
-    return this.#outbox.peek(lineOfBytes) ?? {};
+    return this.#sendBuffer.peek(lineOfBytes) ?? {};
   }
 
   /** Bytes of the request, in order. False: the upstream does not keep up. */
   send(bytes: Uint8Array, start: number, end: number): boolean {
     const upstream = this.#upstream;
     const stream = upstream?.isConnected === true ? upstream.stream : undefined;
-    const isTaken = this.#outbox.send(stream, bytes, start, end);
+    const isWritten = this.#sendBuffer.send(stream, bytes, start, end);
     this.passEnd();
-    return isTaken;
+    return isWritten;
   }
 
   /** An app may stop working for a client that has ended its direction, and hears of it as it would without us. */
   passEnd(): void {
     const { connection, upgrade } = this.#exchange;
-    if (!connection.hasSaidAll || upgrade !== undefined) return;
+    if (!connection.hasHalfClosed || upgrade !== undefined) return;
     if (this.#state === "sent" && this.isSent) this.#upstream?.endRequests();
   }
 
-  onTurn(): void {
+  onAvailable(): void {
     if (this.#state !== "waiting") return;
     this.attempt();
     this.#exchange.armNext();
@@ -182,7 +182,7 @@ export class Tries implements Waiter {
     const cluster = plan?.cluster;
     if (plan === undefined || cluster === undefined) return;
     this.#stepDueMs = NEVER;
-    const { loggedIn } = this.#context;
+    const { pinnedUpstreams: loggedIn } = this.#context;
     const own = this.#wantsNewConnection
       ? undefined
       : loggedIn.take(this.#exchange.connection, cluster);
@@ -208,7 +208,9 @@ export class Tries implements Waiter {
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#stepDueMs = this.#context.nowMs() + cluster.view.limits.connectTimeoutMs;
-      this.#use(cluster.dial(target, this.#exchange.connection.greets(cluster.view.greetings)));
+      this.#use(
+        cluster.dial(target, this.#exchange.connection.preambleFor(cluster.view.greetings)),
+      );
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
   }
@@ -229,7 +231,7 @@ export class Tries implements Waiter {
   #reuse(idle: HttpUpstream): void {
     this.#use(idle);
     this.#state = "sent";
-    if (this.#outbox.unsentBytes > 0) this.writable();
+    if (this.#sendBuffer.unsentBytes > 0) this.writable();
   }
 
   #use(upstream: HttpUpstream): void {
@@ -242,7 +244,7 @@ export class Tries implements Waiter {
   }
 
   #noteLocalEnd(): void {
-    if (this.#context.deps.accessLog.readsLocalEnds)
+    if (this.#context.deps.accessLog.readsLocalAddresses)
       this.localEnd = this.#upstream?.stream.localEnd;
   }
 
@@ -258,7 +260,7 @@ export class Tries implements Waiter {
   writable(): void {
     const upstream = this.#upstream;
     if (upstream === undefined || !upstream.isConnected) return;
-    if (!this.#outbox.flush(upstream.stream)) return;
+    if (!this.#sendBuffer.flush(upstream.stream)) return;
     this.#exchange.resumeRequest();
     this.passEnd();
   }
@@ -277,17 +279,17 @@ export class Tries implements Waiter {
       return;
     }
     const upstream = this.#upstream;
-    if (upstream?.hasSaidAll === true && !upstream.hasAnswered) {
+    if (upstream?.hasHalfClosed === true && !upstream.hasResponse) {
       this.#exchange.connection.hangUp();
       return;
     }
     // A pooled connection may be closed by its server while a request is on its way to it (RFC 9112 9.3.1): what may be sent
     // twice is, once, on a new connection, and nobody's health is blamed.
-    const isSilent = upstream !== undefined && !upstream.hasAnswered;
+    const isSilent = upstream !== undefined && !upstream.hasResponse;
     const wasReused = isSilent && (upstream.wasInUse || upstream.isHostDown);
     const isFirstTime = !this.#wantsNewConnection;
-    if (wasReused && isFirstTime && this.#exchange.isIdempotent && this.#outbox.isReplayable) {
-      this.#askAgain();
+    if (wasReused && isFirstTime && this.#exchange.isIdempotent && this.#sendBuffer.isReplayable) {
+      this.#resend();
       return;
     }
     this.#failed("reset", FAILURES.upstream_reset);
@@ -295,28 +297,28 @@ export class Tries implements Waiter {
 
   /** The upstream has not begun with the request (RFC 9113 8.7), so any may be asked again, and nobody's health is blamed. */
   refused(): void {
-    if (this.#refusals < REFUSALS_MAX && this.#outbox.isReplayable) {
+    if (this.#refusals < REFUSALS_MAX && this.#sendBuffer.isReplayable) {
       this.#refusals++;
-      this.#askAgain();
+      this.#resend();
     } else this.#failed("refused", FAILURES.upstream_refused);
   }
 
   /** Nothing was sent yet, and there are other endpoints now. No retry is counted, and nobody's health is blamed. */
-  dialAnew(): void {
-    this.#askAgain();
+  redial(): void {
+    this.#resend();
   }
 
   /** At once, and not where it was. */
-  #askAgain(): void {
+  #resend(): void {
     this.drop();
     this.#wantsNewConnection = true;
-    this.#outbox.rewind();
+    this.#sendBuffer.rewind();
     this.attempt();
     this.#exchange.armNext();
   }
 
   /** A response has begun: true if it is not wanted, since another try is to come. `isReusable`: it is whole. */
-  again(status: number, isReusable: boolean): boolean {
+  retryOnStatus(status: number, isReusable: boolean): boolean {
     const { plan, grpc } = this.#exchange;
     const retry = plan?.retry;
     if (retry === undefined) return false;
@@ -332,7 +334,7 @@ export class Tries implements Waiter {
   }
 
   /** This try is the one that answers: its own timeout is met. */
-  answered(status: number): void {
+  onResponse(status: number): void {
     this.#reportStatus(status);
     this.#tryDueMs = NEVER;
   }
@@ -351,7 +353,7 @@ export class Tries implements Waiter {
     });
   }
 
-  #failed(kind: TryFailure, failure: Failure): void {
+  #failed(kind: AttemptFailure, failure: Failure): void {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
     this.reportLoss();
@@ -364,7 +366,7 @@ export class Tries implements Waiter {
 
   #mayRetry(): boolean {
     const { plan } = this.#exchange;
-    return plan !== undefined && this.#outbox.isReplayable && this.#retries.may(plan);
+    return plan !== undefined && this.#sendBuffer.isReplayable && this.#retries.tryClaim(plan);
   }
 
   #backOff(): void {
@@ -373,7 +375,7 @@ export class Tries implements Waiter {
     const waitMs = this.#retries.next(plan, this.#position);
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
     this.#tryDueMs = NEVER;
-    this.#outbox.rewind();
+    this.#sendBuffer.rewind();
     this.#state = "backing_off";
     this.#stepDueMs = this.#context.nowMs() + waitMs;
     this.#exchange.armNext();
@@ -416,9 +418,9 @@ export class Tries implements Waiter {
     this.#upstream = undefined;
     upstream.exchange = undefined;
     upstream.cluster.countActive(upstream.target, -1);
-    const isKept = isReusable && !this.#isInOldVersion;
+    const isKept = isReusable && !this.#isHttp10;
     if (isKept && this.#exchange.isLogin)
-      keepForClient(upstream, this.#exchange.connection, this.#context.loggedIn);
+      pinToClient(upstream, this.#exchange.connection, this.#context.pinnedUpstreams);
     else if (isKept) upstream.cluster.release(upstream);
     else if (isOver) upstream.close();
     else upstream.abort();
@@ -437,7 +439,7 @@ export class Tries implements Waiter {
     this.#state = "idle";
     this.#tryDueMs = NEVER;
     this.#stepDueMs = NEVER;
-    this.#outbox.clear();
+    this.#sendBuffer.clear();
     this.#retries.release();
   }
 

@@ -13,40 +13,46 @@ interface Ended {
   readonly flags: string;
   readonly details: string;
   readonly grpc: Pick<GrpcCall, "status" | "isFailed">;
-  readonly tries: { readonly wereMany: boolean };
+  readonly attempts: { readonly wasRetried: boolean };
 }
 
 export class CountedRequest {
   #count: VersionCount | undefined;
   #sentMs = 0;
-  #isAnswered = false;
+  #hasResponse = false;
 
   sent(count: VersionCount, nowMs: number): void {
     this.#count = count;
     this.#sentMs = nowMs;
-    this.#isAnswered = false;
+    this.#hasResponse = false;
     count.sent();
   }
 
   /** The head of its answer goes to the client. */
-  answered(nowMs: number): void {
-    if (this.#isAnswered) return;
-    this.#isAnswered = true;
-    this.#count?.answered(nowMs - this.#sentMs);
+  onResponse(nowMs: number): void {
+    if (this.#hasResponse) return;
+    this.#hasResponse = true;
+    this.#count?.responded(nowMs - this.#sentMs);
   }
 
   ended(request: Ended, nowMs: number): void {
-    this.answered(nowMs);
+    this.onResponse(nowMs);
     this.#count?.ended(outcomeOf(request));
     this.#count = undefined;
   }
 }
 
 /** A client that left says nothing of the version, but for how long it waited. A failure counts even if a retry succeeded. */
-function outcomeOf({ status, details, flags, grpc, tries }: Ended): "good" | "refused" | "failed" {
+function outcomeOf({
+  status,
+  details,
+  flags,
+  grpc,
+  attempts,
+}: Ended): "good" | "refused" | "failed" {
   if (flags === FAILURES.downstream_gone.flag) return "good";
   const isCut = details === FAILURES.upstream_cut.details;
-  if (status >= 500 || isCut || tries.wereMany || GRPC_FAULTS.includes(grpc.status))
+  if (status >= 500 || isCut || attempts.wasRetried || GRPC_FAULTS.includes(grpc.status))
     return "failed";
   const isRefused = status >= 400 || (grpc.isFailed && grpc.status !== GRPC_CANCELLED);
   return isRefused ? "refused" : "good";

@@ -8,31 +8,31 @@ import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { BodyReader } from "../../protocol/http1/body.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
-import { FAILURES, type Failure, withRetriesSpent } from "../upstream/failure.ts";
-import type { Asker, HttpUpstream, Target } from "../upstream/http-upstream.ts";
-import { type Requester, Tries } from "./attempts.ts";
+import { FAILURES, type Failure, withRetriesExhausted } from "../upstream/failure.ts";
+import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
+import { Attempts, type Requester } from "./attempts.ts";
 import { CountedRequest } from "./counted-request.ts";
-import { asksLogin, offersLogin } from "./ntlm-pinning.ts";
-import type { HeldRequest } from "./paused-request.ts";
+import { offersLogin, requestsLogin } from "./ntlm-pinning.ts";
+import type { PausedRequest } from "./paused-request.ts";
 import { isFailed, RequestEntry } from "./request/access-record.ts";
 import { BodyPace } from "./request/body-pace.ts";
-import { type Answered, finishEdits, finishPlan } from "./request/field-values.ts";
+import { finishEdits, finishPlan, type ResponseInfo } from "./request/field-values.ts";
 import { GrpcCall } from "./request/grpc-call.ts";
-import { type KeptView, keptView } from "./request/head-view.ts";
-import { Place } from "./request/permit.ts";
+import { type StoredView, storedView } from "./request/head-view.ts";
+import { Permit } from "./request/permit.ts";
 import { lineOfBytes, lineOfHead, type RequestLine } from "./request/request-line.ts";
 import type { RequestTrace } from "./request/request-trace.ts";
 import {
-  answerOf,
   delayOf,
   type ForwardPlan,
   fieldsOf,
-  type LocalAnswer,
+  type LocalReply,
+  localReply,
   withField,
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
-import { type Receiver, ResponseWriter } from "./response-writer.ts";
-import { isAgreed, isSayable } from "./tunnel.ts";
+import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
+import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
@@ -40,7 +40,7 @@ const UNAUTHORIZED = 401;
 type State = "over" | "delayed" | "trying" | "responding";
 
 /** The connection that an exchange serves. */
-export interface Downstream extends Requester, Receiver {
+export interface Downstream extends Requester, ResponseSink {
   /** The request at hand was received whole. */
   readonly isRequestDone: boolean;
   /** The upstream does not keep up with the request. */
@@ -52,7 +52,7 @@ export interface Downstream extends Requester, Receiver {
   responseDone(): void;
   /** `up` answered 101 to `request` with the head in bytes[..headEnd). */
   becomeTunnel(
-    request: KeptView,
+    request: StoredView,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
@@ -67,12 +67,12 @@ export interface Downstream extends Requester, Receiver {
   breakOff(): void;
 }
 
-export class Exchange implements Due, Asker {
+export class Exchange implements Due, UpstreamListener {
   readonly #context: RequestContext;
   /** Moved only when something is due sooner, and left where it is between requests: it finds out when it runs. */
   readonly #deadline: Deadline;
-  #served: Downstream | undefined;
-  readonly tries: Tries;
+  #downstream: Downstream | undefined;
+  readonly attempts: Attempts;
   readonly response: ResponseWriter;
   readonly requestBody = new BodyReader();
   readonly pace: BodyPace;
@@ -80,7 +80,7 @@ export class Exchange implements Due, Asker {
   state: State = "over";
   plan: ForwardPlan | undefined;
   /** The request waited, and is decided again. */
-  held: HeldRequest | undefined;
+  paused: PausedRequest | undefined;
   /** Kept for the access log, when it is on. */
   entry: RequestEntry | undefined;
   /** Set when the request fails, for the flight recorder. */
@@ -90,7 +90,7 @@ export class Exchange implements Due, Asker {
   /** The memory of `entry`, for the next request. */
   #spareEntry: RequestEntry | undefined;
   /** Kept if the request asks for a tunnel. */
-  upgrade: KeptView | undefined;
+  upgrade: StoredView | undefined;
   isHead = false;
   isIdempotent = false;
   /** Its connection to the app is its client's alone from now on. */
@@ -105,7 +105,7 @@ export class Exchange implements Due, Asker {
   decision: string | undefined;
   #holdsRequest = false;
   /** While the app works on it. */
-  readonly #place = new Place();
+  readonly #permit = new Permit();
   readonly #counted = new CountedRequest();
   /** When a head that came in pieces must be whole. */
   #headDueMs = NEVER;
@@ -115,7 +115,7 @@ export class Exchange implements Due, Asker {
   constructor(context: RequestContext) {
     this.#context = context;
     this.#deadline = new Deadline(context.deps.wheel, this);
-    this.tries = new Tries(this, context);
+    this.attempts = new Attempts(this, context);
     this.pace = new BodyPace(context.config.bodyTimeoutMs);
     this.response = new ResponseWriter(this, context);
   }
@@ -123,21 +123,21 @@ export class Exchange implements Due, Asker {
   // ---- whose it is
 
   serve(connection: Downstream): void {
-    this.#served = connection;
+    this.#downstream = connection;
   }
 
   /** Nobody's any more. What it knew of a request would keep a snapshot alive. */
   leave(): void {
-    this.#served = undefined;
+    this.#downstream = undefined;
     this.#headDueMs = NEVER;
     this.pace.end();
     this.plan = undefined;
-    this.held = undefined;
+    this.paused = undefined;
     this.entry = undefined;
     this.line = undefined;
     this.trace = undefined;
     this.upgrade = undefined;
-    this.tries.target = undefined;
+    this.attempts.target = undefined;
     this.response.clear();
   }
 
@@ -147,13 +147,13 @@ export class Exchange implements Due, Asker {
   }
 
   get connection(): Downstream {
-    const served = this.#served;
-    assert(served !== undefined, "an exchange under way has a connection");
-    return served;
+    const downstream = this.#downstream;
+    assert(downstream !== undefined, "an exchange under way has a connection");
+    return downstream;
   }
 
   get target(): Target | undefined {
-    return this.tries.target;
+    return this.attempts.target;
   }
 
   // ---- the request
@@ -178,7 +178,7 @@ export class Exchange implements Due, Asker {
     this.entry = undefined;
     this.isHead = false;
     this.grpc.forget();
-    this.tries.reset();
+    this.attempts.reset();
     this.response.reset();
   }
 
@@ -186,7 +186,7 @@ export class Exchange implements Due, Asker {
   begin(head: RequestHead, takesWeb: boolean): void {
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
-    this.isLogin = asksLogin(head);
+    this.isLogin = requestsLogin(head);
     if (this.#context.deps.accessLog.isOn) {
       this.#spareEntry ??= new RequestEntry(head.dropped.length);
       this.entry = this.#spareEntry;
@@ -202,21 +202,21 @@ export class Exchange implements Due, Asker {
   }
 
   /** Answered here, without an upstream. `head`: the request's, if it could be read. */
-  answer(answer: LocalAnswer, head?: RequestHead): void {
-    if (answer.status >= 400 || answer.grpcStatus) this.line = head ? lineOfHead(head) : {};
+  reply(reply: LocalReply, head?: RequestHead): void {
+    if (reply.status >= 400 || reply.grpcStatus) this.line = head ? lineOfHead(head) : {};
     this.#ignoreRest();
-    this.flags = answer.flag;
-    this.details = answer.details;
-    this.decision = answer.decision;
-    this.#say(answer);
+    this.flags = reply.flag;
+    this.details = reply.details;
+    this.decision = reply.decision;
+    this.#sendReply(reply);
     this.connection.record(this);
     this.connection.responseDone();
   }
 
-  #say(answer: LocalAnswer): void {
-    const said = this.grpc.said(answer);
-    this.status = said.status;
-    this.responseBytes += this.response.sendAnswer(said);
+  #sendReply(reply: LocalReply): void {
+    const encoded = this.grpc.asGrpc(reply);
+    this.status = encoded.status;
+    this.responseBytes += this.response.sendReply(encoded);
   }
 
   /** Sends the head in bytes[..headEnd) and the body in [headEnd, stop) on their way; `plan` has a cluster. Nothing of use lies in
@@ -232,12 +232,12 @@ export class Exchange implements Due, Asker {
     limit: number,
   ): void {
     const { sender, headView } = this.#context;
-    this.upgrade = head.isUpgrade ? keptView(headView, plan.changed) : undefined;
+    this.upgrade = head.isUpgrade ? storedView(headView, plan.changed) : undefined;
     const room = headEnd === end ? limit : 0;
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is written anew
-    const cut = sender.placeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
+    const cut = sender.writeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
       this.connection.refuse(FAILURES.head_too_long);
       return;
@@ -245,7 +245,7 @@ export class Exchange implements Due, Asker {
     this.entry?.keepMadeId(sender.madeId);
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
-    this.tries.steer(plan, head, this.connection.from);
+    this.attempts.computeHash(plan, head, this.connection.from);
     const delayMs = delayOf(plan, this.#context.deps.random);
     if (delayMs > 0) {
       this.state = "delayed";
@@ -257,7 +257,7 @@ export class Exchange implements Due, Asker {
     this.#send(sender.bytes, sender.start, sender.end);
     if (cut < stop) this.sendBody(bytes, cut, stop);
     if (this.plan !== plan) return;
-    this.arm(Math.min(this.dueMs, this.#context.silentUntil(this.startMs)));
+    this.arm(Math.min(this.dueMs, this.#context.streamIdleDeadline(this.startMs)));
   }
 
   #try(plan: ForwardPlan): void {
@@ -270,8 +270,8 @@ export class Exchange implements Due, Asker {
     }
     this.#holdsRequest = true;
     if (plan.share !== undefined)
-      this.#place.take(plan.share, this.connection.isRequestDone, this.#context.nowMs());
-    this.tries.attempt();
+      this.#permit.take(plan.share, this.connection.isRequestDone, this.#context.nowMs());
+    this.attempts.attempt();
   }
 
   /** Further bytes of the request's body, which requestBody has scanned. */
@@ -290,14 +290,14 @@ export class Exchange implements Due, Asker {
     this.requestBytes += end - start;
     const copies = this.plan?.copies;
     if (copies !== undefined) for (const copy of copies) copy.add(bytes, start, end);
-    const isTaken = this.tries.send(bytes, start, end);
-    this.#tellMessages();
+    const isWritten = this.attempts.send(bytes, start, end);
+    this.#countMessages();
     if (this.requestBody.isDone) {
       this.pace.end();
-      if (this.plan?.share !== undefined) this.#place.came(this.#context.recentMs);
-    } else if (!isTaken) this.pace.rest();
+      if (this.plan?.share !== undefined) this.#permit.onRequestComplete(this.#context.recentMs);
+    } else if (!isWritten) this.pace.suspend();
     else this.arm(this.pace.dueMs);
-    if (!isTaken) this.connection.pauseRequest();
+    if (!isWritten) this.connection.pauseRequest();
   }
 
   resumeRequest(): void {
@@ -309,7 +309,7 @@ export class Exchange implements Due, Asker {
   /** To the last byte. Before that the connection is nobody else's: its server would read another's request as the rest of this
    *  one's body. */
   get isRequestSent(): boolean {
-    return this.connection.isRequestDone && this.tries.isSent;
+    return this.connection.isRequestDone && this.attempts.isSent;
   }
 
   // ---- the response
@@ -321,7 +321,7 @@ export class Exchange implements Due, Asker {
       this.pace.continued(this.#context.nowMs());
       this.arm(this.pace.dueMs);
     }
-    if (!this.response.sendInterim(head, bytes, headEnd)) this.upstreamNonsense();
+    if (!this.response.sendInterim(head, bytes, headEnd)) this.onInvalidResponse();
   }
 
   /** Sends the final head and what came with its body; `isReusable`: that is the whole response, and nothing came behind it.
@@ -334,20 +334,25 @@ export class Exchange implements Due, Asker {
     isReusable: boolean,
   ): boolean {
     const head = this.#context.responseHead;
-    this.grpc.answered(head);
+    this.grpc.onResponseHead(head);
     if (head.status === UNAUTHORIZED && offersLogin(head)) this.isLogin = true;
-    if (this.upgrade !== undefined && !isSayable(head.status, this.connection.from.awaitsAccept)) {
-      this.upstreamNonsense();
+    if (
+      this.upgrade !== undefined &&
+      !isForwardableStatus(head.status, this.connection.from.awaitsAccept)
+    ) {
+      this.onInvalidResponse();
       return false;
     }
-    if (this.tries.again(head.status, isReusable)) return false;
+    if (this.attempts.retryOnStatus(head.status, isReusable)) return false;
     if (this.entry !== undefined) {
-      this.entry.answeredMs = this.#context.recentMs;
+      this.entry.responseStartMs = this.#context.recentMs;
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
-    const { newCookie } = this.tries;
+    const { newCookie } = this.attempts;
     const planned = this.plan?.response;
-    const given = planned?.late ? finishPlan(planned, head, this.#answered(head.status)) : planned;
+    const given = planned?.late
+      ? finishPlan(planned, head, this.#responseInfo(head.status))
+      : planned;
     const plan = newCookie === undefined ? given : withField(given, newCookie);
     const { web } = this.grpc;
     const sent =
@@ -355,39 +360,39 @@ export class Exchange implements Due, Asker {
         ? this.response.sendHead(head, web.responsePlan(head, plan), bytes, headEnd, headEnd, 0)
         : this.response.sendHead(head, plan, bytes, headEnd, stop, limit);
     if (sent < 0) {
-      this.upstreamNonsense();
+      this.onInvalidResponse();
       return false;
     }
-    this.tries.answered(head.status);
-    if (this.plan?.share !== undefined) this.#place.answered();
-    if (this.plan?.version !== undefined) this.#counted.answered(this.#context.recentMs);
+    this.attempts.onResponse(head.status);
+    if (this.plan?.share !== undefined) this.#permit.onResponse();
+    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.recentMs);
     this.state = "responding";
     this.pace.end();
     this.status = head.status;
     this.responseBytes += sent;
-    if (web?.isTranslated === true) this.#sayAnew(web.takeResponse());
-    this.#tellMessages();
+    if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
+    this.#countMessages();
     return true;
   }
 
   /** Of an answer whose body is written anew. */
-  #sayAnew(bytes: Uint8Array): void {
+  #sendTranslated(bytes: Uint8Array): void {
     this.responseBytes += bytes.length;
     if (bytes.length > 0) this.response.sendBody(bytes, 0, bytes.length);
   }
 
-  #answered(status: number): Answered {
-    const { flags, details, tries } = this;
+  #responseInfo(status: number): ResponseInfo {
+    const { flags, details, attempts } = this;
     const afterMs = this.#context.nowMs() - this.startMs;
     const upstream = this.target?.endpoint.id;
-    return { status, flags, details, afterMs, attempts: tries.attempts, upstream };
+    return { status, flags, details, afterMs, attempts: attempts.attempts, upstream };
   }
 
   forwardBody(bytes: Uint8Array, start: number, end: number): void {
-    this.#tellMessages();
+    this.#countMessages();
     const { web } = this.grpc;
     if (web?.isTranslated === true) {
-      this.#sayAnew(web.takeResponse());
+      this.#sendTranslated(web.takeResponse());
       return;
     }
     this.responseBytes += end - start;
@@ -395,49 +400,49 @@ export class Exchange implements Due, Asker {
   }
 
   /** While the call lasts: a stream may last for days. */
-  #tellMessages(): void {
-    if (this.grpc.isGrpc && this.target !== undefined) this.#served?.recordMessages(this);
+  #countMessages(): void {
+    if (this.grpc.isGrpc && this.target !== undefined) this.#downstream?.recordMessages(this);
   }
 
   responseDone(isReusable: boolean): void {
     const { web } = this.grpc;
-    if (web?.isTranslated === true) this.#sayAnew(web.takeEnd());
-    this.tries.drop(isReusable && this.isRequestSent, true);
+    if (web?.isTranslated === true) this.#sendTranslated(web.takeEnd());
+    this.attempts.drop(isReusable && this.isRequestSent, true);
     this.#finish();
     this.connection.responseDone();
   }
 
-  upstreamNonsense(): void {
-    this.tries.reportLoss();
-    this.tries.drop();
+  onInvalidResponse(): void {
+    this.attempts.reportLoss();
+    this.attempts.drop();
     if (this.state === "responding") this.cut();
-    else this.fail(FAILURES.upstream_nonsense);
+    else this.fail(FAILURES.upstream_protocol_error);
   }
 
   /** The upstream agreed to another protocol: from here on bytes are only carried. */
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void {
     const { upgrade } = this;
     const { awaitsAccept } = this.connection.from;
-    const mayBe = upgrade && isAgreed(this.#context.responseHead, upgrade, awaitsAccept);
+    const mayBe = upgrade && isValidUpgrade(this.#context.responseHead, upgrade, awaitsAccept);
     // Before the request is whole its rest would be lost, or be read as the new protocol's beginning.
     if (upgrade === undefined || !mayBe || !this.isRequestSent) {
-      this.upstreamNonsense();
+      this.onInvalidResponse();
       return;
     }
     this.status = 101;
     this.state = "responding";
-    this.tries.handOver();
+    this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
     this.connection.becomeTunnel(upgrade, upstream, stream, bytes, headEnd, end);
   }
 
   pauseResponse(): void {
-    this.tries.pauseResponse();
+    this.attempts.pauseResponse();
   }
 
   resumeResponse(): void {
-    this.tries.resumeResponse();
+    this.attempts.resumeResponse();
   }
 
   // ---- time
@@ -447,9 +452,9 @@ export class Exchange implements Due, Asker {
     return Math.min(
       this.#headDueMs,
       this.#totalDueMs,
-      this.tries.dueMs,
+      this.attempts.dueMs,
       this.pace.dueMs,
-      this.plan?.share === undefined ? NEVER : this.#place.dueMs,
+      this.plan?.share === undefined ? NEVER : this.#permit.dueMs,
     );
   }
 
@@ -463,27 +468,27 @@ export class Exchange implements Due, Asker {
   }
 
   onDue(): void {
-    this.#served?.requestDue();
+    this.#downstream?.requestDue();
   }
 
   /** Does what is due and leaves the rest. */
   runDue(nowMs: number): void {
     if (this.state === "over") return;
-    if (nowMs >= this.#place.dueMs) this.#place.giveBack();
+    if (nowMs >= this.#permit.dueMs) this.#permit.giveBack();
     if (nowMs >= this.pace.dueMs) this.giveUp(FAILURES.body_timeout);
-    else if (nowMs < this.#totalDueMs) this.tries.runDue(nowMs);
+    else if (nowMs < this.#totalDueMs) this.attempts.runDue(nowMs);
     else if (this.state === "delayed" && this.plan !== undefined) {
       this.#try(this.plan);
       this.armNext();
     } else {
-      this.tries.reportLoss();
+      this.attempts.reportLoss();
       this.giveUp(FAILURES.request_timeout);
     }
   }
 
   /** Answered with `failure`, or cut under its flag when an answer has begun. */
   giveUp(failure: Failure): void {
-    this.tries.drop();
+    this.attempts.drop();
     if (this.state === "responding") this.cut(failure.flag);
     else this.fail(failure);
   }
@@ -495,11 +500,11 @@ export class Exchange implements Due, Asker {
     const { sender } = this.#context;
     if (this.state === "trying" && this.requestBytes === 0)
       this.line = lineOfBytes(sender.bytes, sender.start, sender.end);
-    const isSpent = this.tries.areSpent && failure.side !== "downstream";
-    this.flags = isSpent ? withRetriesSpent(failure.flag) : failure.flag;
+    const isSpent = this.attempts.areExhausted && failure.side !== "downstream";
+    this.flags = isSpent ? withRetriesExhausted(failure.flag) : failure.flag;
     this.details = failure.details;
-    const edits = finishEdits(this.plan?.responseEdits ?? [], this.#answered(failure.status));
-    this.#say(answerOf(failure, fieldsOf(edits)));
+    const edits = finishEdits(this.plan?.responseEdits ?? [], this.#responseInfo(failure.status));
+    this.#sendReply(localReply(failure, fieldsOf(edits)));
     this.#finish();
     this.connection.responseDone();
   }
@@ -514,14 +519,14 @@ export class Exchange implements Due, Asker {
 
   /** A lower bound of the bytes of this answer that the client's stream took. HTTP/1.0 gets fewer than responseBytes counts: no chunks. */
   get writtenBytesMin(): number {
-    const { speaksOld, unsentBytes } = this.response;
+    const { isHttp10: speaksOld, unsentBytes } = this.response;
     return speaksOld ? 0 : Math.max(0, this.responseBytes - unsentBytes);
   }
 
   /** The client is gone: nobody to answer. `isUndecided`: it waited for a decision. */
   abandon(isUndecided = false): void {
     if (this.state === "over" && !isUndecided) return;
-    this.tries.drop();
+    this.attempts.drop();
     this.flags = FAILURES.downstream_gone.flag;
     this.details = FAILURES.downstream_gone.details;
     this.#finish();
@@ -537,15 +542,15 @@ export class Exchange implements Due, Asker {
     this.state = "over";
     this.#totalDueMs = NEVER;
     this.#ignoreRest();
-    if (isFailed(this)) this.line ??= this.tries.readLine();
-    this.tries.end();
+    if (isFailed(this)) this.line ??= this.attempts.readLine();
+    this.attempts.end();
     if (this.#holdsRequest) this.plan?.cluster?.releaseRequest();
     this.#holdsRequest = false;
-    if (this.plan?.share !== undefined) this.#place.leave();
+    if (this.plan?.share !== undefined) this.#permit.leave();
     if (this.plan?.copies !== undefined && !this.connection.isRequestDone)
       for (const copy of this.plan.copies) copy.abort();
     if (this.plan?.version !== undefined) this.#counted.ended(this, this.#context.recentMs);
-    this.#tellMessages();
+    this.#countMessages();
     this.connection.record(this);
   }
 }

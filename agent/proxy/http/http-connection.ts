@@ -5,55 +5,58 @@
 //   head -> body -> answering -> head ...      any -> closed, if need be by way of Lingering or LateReset
 //   head -> held -> head                       the request waits for its decision (paused-request.ts)
 
-import { readPlace } from "../../base/net/listen-address.ts";
-import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net/net.ts";
+import { parseListenAddress } from "../../base/net/listen-address.ts";
+import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
 import { prefaceAt } from "../../protocol/detect.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { normalizeTarget } from "../../protocol/http1/normalize.ts";
 import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { HeldBytes } from "../buffers/byte-buffer.ts";
-import { Guarded } from "../connection/error-boundary.ts";
+import { ByteBuffer } from "../buffers/byte-buffer.ts";
+import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { LateReset } from "../connection/late-reset.ts";
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
-import type { Greetings, Greets } from "../connection/upstream-preamble.ts";
-import { FAILURES, type Failure, nonsense } from "../upstream/failure.ts";
+import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
+import { FAILURES, type Failure, parseFailure } from "../upstream/failure.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
 import type { Downstream, Exchange } from "./exchange.ts";
-import type { HttpRole } from "./handler.ts";
+import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
-import { askForBody, type Held, HeldRequest } from "./paused-request.ts";
-import type { KeptView } from "./request/head-view.ts";
-import { answerOf } from "./request/traffic-plan.ts";
+import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
+import type { StoredView } from "./request/head-view.ts";
+import { localReply } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
 import { openTunnel } from "./tunnel.ts";
 
 type State = "head" | "held" | "body" | "answering" | "closed";
 
-export class HttpConnection extends Guarded<HttpContext> implements OpenConnection, Downstream {
-  openAt = -1;
+export class HttpConnection
+  extends ErrorBoundary<HttpContext>
+  implements OpenConnection, Downstream
+{
+  openIndex = -1;
   readonly #stream: Stream;
-  readonly #role: HttpRole;
+  readonly #handler: RequestHandler;
   #exchange: Exchange | undefined;
   #state: State = "head";
   /** Received and not yet used: an unfinished head, requests that wait for their turn, or one that waits for its decision. */
-  #held: HeldBytes | undefined;
+  #buffered: ByteBuffer | undefined;
   #isTaking = false;
   #isPaused = false;
   #hasEnded = false;
   #requests = 0;
   #activeMs: number;
 
-  constructor(stream: Stream, role: HttpRole, context: HttpContext) {
+  constructor(stream: Stream, handler: RequestHandler, context: HttpContext) {
     super(context);
     this.#stream = stream;
-    this.#role = role;
+    this.#handler = handler;
     this.#activeMs = context.nowMs();
     const isResumed = context.resumed.delete(stream);
     if (isResumed) this.#requests = 1;
-    context.admit(this, stream.speaks === undefined && !isResumed); // a request of HTTP/2 is whole when it comes
+    context.admit(this, stream.wireProtocol === undefined && !isResumed); // a request of HTTP/2 is whole when it comes
     stream.handler = this;
   }
 
@@ -77,24 +80,25 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     end: number,
   ): void {
     this.#activeMs = this.context.nowMs();
-    const held = this.#held;
-    if (held === undefined) this.#take(bytes, start, end, end + EDIT_ROOM);
+    const buffered = this.#buffered;
+    if (buffered === undefined) this.#take(bytes, start, end, end + EDIT_HEADROOM);
     else if (this.#state !== "head") {
-      held.add(bytes, start, end);
-      const isEnough = held instanceof HeldRequest && held.showBody(bytes, start, end) === true;
-      if (isEnough) this.#decide(held);
-    } else if (held.addToHead(bytes, start, end)) this.#takeHeld(held);
+      buffered.add(bytes, start, end);
+      const isEnough =
+        buffered instanceof PausedRequest && buffered.deliverBody(bytes, start, end) === true;
+      if (isEnough) this.#decide(buffered);
+    } else if (buffered.addToHead(bytes, start, end)) this.#takeBuffered(buffered);
   }
 
-  #hold(bytes: Uint8Array, start: number, end: number): void {
-    this.#held ??= new HeldBytes();
-    this.#held.add(bytes, start, end);
+  #buffer(bytes: Uint8Array, start: number, end: number): void {
+    this.#buffered ??= new ByteBuffer();
+    this.#buffered.add(bytes, start, end);
   }
 
-  #takeHeld(held: HeldBytes): void {
-    this.#held = undefined;
-    const bytes = held.take();
-    this.#take(bytes, 0, bytes.length - EDIT_ROOM, bytes.length);
+  #takeBuffered(buffered: ByteBuffer): void {
+    this.#buffered = undefined;
+    const bytes = buffered.take();
+    this.#take(bytes, 0, bytes.length - EDIT_HEADROOM, bytes.length);
   }
 
   /** Uses as much of bytes[start..end) as the state allows and holds the rest. [end, limit) may be overwritten. */
@@ -105,7 +109,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
       if (this.#state === "head") at = this.#takeHead(bytes, at, end, limit);
       else if (this.#state === "body") at = this.#takeBody(bytes, at, end);
       else if (this.#state === "answering") {
-        this.#hold(bytes, at, end);
+        this.#buffer(bytes, at, end);
         this.#pause();
         break;
       } else break;
@@ -122,10 +126,10 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const headEnd = readRequestHead(head, bytes, start, end, context.headLimitsOf(this.#stream));
     if (headEnd === NEED_MORE) return this.#awaitHead(bytes, start, end);
     const refused = headEnd < 0 ? headEnd : normalizeTarget(head, context.pathNormalization);
-    if (this.#requests++ === 0) context.heard(this);
-    exchange.reset(exchange.held?.startMs ?? this.#activeMs);
+    if (this.#requests++ === 0) context.markActive(this);
+    exchange.reset(exchange.paused?.startMs ?? this.#activeMs);
     if (refused < 0) {
-      this.refuse(nonsense(refused));
+      this.refuse(parseFailure(refused));
       return end;
     }
     return this.#takeRequest(exchange, head, bytes, headEnd, end, limit);
@@ -133,11 +137,11 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
 
   #refuseClient(exchange: Exchange, head: RequestHead): void {
     exchange.response.keepsAlive = false;
-    exchange.answer(answerOf(FAILURES.too_many_connections), head);
+    exchange.reply(localReply(FAILURES.too_many_connections), head);
   }
 
   #awaitHead(bytes: Uint8Array, start: number, end: number): number {
-    this.#hold(bytes, start, end);
+    this.#buffer(bytes, start, end);
     this.#borrow().awaitHead(this.#activeMs);
     return end;
   }
@@ -145,10 +149,10 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   /** The client speaks HTTP/2, without having asked (RFC 9113 3.3). */
   #takePreface(isWhole: boolean, bytes: Uint8Array, start: number, end: number): number {
     if (!isWhole) return this.#awaitHead(bytes, start, end);
-    const [stream, role] = [this.#stream, this.#role.forHttp2 ?? this.#role];
-    const serve = (lane: Stream) => new HttpConnection(lane, role, this.context);
-    this.#over(true);
-    new Http2Downstream(stream, role, this.context, serve);
+    const [stream, handler] = [this.#stream, this.#handler.forHttp2 ?? this.#handler];
+    const serve = (vconn: Stream) => new HttpConnection(vconn, handler, this.context);
+    this.#finish(true);
+    new Http2Downstream(stream, handler, this.context, serve);
     stream.handler.onData(stream, bytes, start, end);
     return end;
   }
@@ -161,7 +165,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     end: number,
     limit: number,
   ): number {
-    exchange.begin(head, this.#role.takesGrpcWeb === true);
+    exchange.begin(head, this.#handler.takesGrpcWeb === true);
     const body = exchange.requestBody;
     let stop = headEnd;
     if (!body.isDone && headEnd < end) {
@@ -169,19 +173,20 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
       if (stop < 0) return end;
     }
     this.#state = body.isDone ? "answering" : "body";
-    const decision = this.#role.decide(head, exchange.held?.decision, this.#stream);
-    const { client, tracing } = this.#role;
+    const decision = this.#handler.decide(head, exchange.paused?.decision, this.#stream);
+    const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "held")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
     if (client !== undefined && !this.context.attribute(this, client))
       this.#refuseClient(exchange, head);
-    else if (decision.is === "answer") exchange.answer(decision, head);
+    else if (decision.is === "answer") exchange.reply(decision, head);
     else if (decision.is === "held") {
       if (this.#wait(decision, exchange, head, headEnd, end)) return end;
-      exchange.answer(answerOf(FAILURES.too_many_held), head);
-    } else if (decision.cluster === undefined) exchange.answer(answerOf(FAILURES.no_cluster), head);
+      exchange.reply(localReply(FAILURES.too_many_paused), head);
+    } else if (decision.cluster === undefined)
+      exchange.reply(localReply(FAILURES.no_cluster), head);
     else {
-      const fields = this.#role.fieldsFor(head, decision);
+      const fields = this.#handler.fieldsFor(head, decision);
       exchange.forward(decision, head, fields, bytes, headEnd, stop, end, limit);
     }
     return stop;
@@ -189,7 +194,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
 
   /** The request at hand is not decided yet: it is read again, from its head on, when it can be. False: too many wait. */
   #wait(
-    decision: Held,
+    decision: Pause,
     exchange: Exchange,
     head: RequestHead,
     headEnd: number,
@@ -197,39 +202,39 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   ): boolean {
     const { context } = this;
     const caller = `${context.open.callerOf(this)?.key}`;
-    if (!context.roomForRequests.hasMoreFor(caller)) return false;
-    const request = new HeldRequest(decision, exchange.startMs, context, caller, () =>
-      this.guarded(() => this.#decide(request)),
+    if (!context.pausedRequestQuota.hasCapacityFor(caller)) return false;
+    const request = new PausedRequest(decision, exchange.startMs, context, caller, () =>
+      this.runProtected(() => this.#decide(request)),
     );
     request.add(head.bytes, head.start, end);
     this.#requests--;
-    this.#held = request;
+    this.#buffered = request;
     this.#state = "held";
     this.#giveExchangeBack();
-    request.takesBody = request.showBody(head.bytes, headEnd, end) === false;
+    request.takesBody = request.deliverBody(head.bytes, headEnd, end) === false;
     if (!request.takesBody) this.#pause();
     request.wait();
-    if (request.takesBody && head.expectsContinue && !askForBody(this.#stream)) this.breakOff();
+    if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream)) this.breakOff();
     return true;
   }
 
-  #decide(request: HeldRequest): void {
+  #decide(request: PausedRequest): void {
     this.#activeMs = this.context.nowMs();
     this.#state = "head";
-    this.#borrow().held = request;
-    this.#goOn();
+    this.#borrow().paused = request;
+    this.#continue();
   }
 
   /** Its client is gone. A request that was not decided yet is told of, too. */
   #abandonRequest(): void {
-    const request = this.#held;
-    if (!(request instanceof HeldRequest)) {
+    const request = this.#buffered;
+    if (!(request instanceof PausedRequest)) {
       this.#exchange?.abandon();
       return;
     }
     const { requestHead } = this.context;
     const bytes = request.take();
-    const end = bytes.length - EDIT_ROOM;
+    const end = bytes.length - EDIT_HEADROOM;
     readRequestHead(requestHead, bytes, 0, end, this.context.headLimitsOf(this.#stream));
     const exchange = this.#borrow();
     exchange.reset(request.startMs);
@@ -242,7 +247,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const stop = this.#scan(exchange, bytes, start, end);
     if (stop < 0) return end;
     if (exchange.requestBody.isDone) this.#state = "answering";
-    exchange.pace.came(stop - start, this.#activeMs);
+    exchange.pace.onBytes(stop - start, this.#activeMs);
     if (exchange.state !== "over") exchange.sendBody(bytes, start, stop);
     return stop;
   }
@@ -254,8 +259,8 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     if (scanned >= 0) return scanned;
     // Answered in full already, and only not all of it taken: that answer is the last word.
     if (exchange.response.isComplete) this.#state = "answering";
-    else if (exchange.state === "over") this.refuse(nonsense(scanned));
-    else exchange.giveUp(nonsense(scanned));
+    else if (exchange.state === "over") this.refuse(parseFailure(scanned));
+    else exchange.giveUp(parseFailure(scanned));
     return scanned;
   }
 
@@ -263,7 +268,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const exchange = this.#borrow();
     exchange.response.keepsAlive = false;
     this.#state = "answering";
-    exchange.answer(answerOf(failure));
+    exchange.reply(localReply(failure));
   }
 
   // ---- what the exchange asks for (Downstream)
@@ -272,21 +277,23 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     return this.#state !== "body";
   }
 
-  get hasSaidAll(): boolean {
-    return this.#hasEnded && this.#held === undefined && this.#state === "answering";
+  get hasHalfClosed(): boolean {
+    return this.#hasEnded && this.#buffered === undefined && this.#state === "answering";
   }
 
-  greets(greetings: Greetings | undefined): Greets | undefined {
+  preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined {
     if (greetings === undefined) return undefined;
     const { peerAddress: address, peerPort: port } = this.#stream;
-    const to = readPlace(this.#role.peersOf(this.#stream).localAddress.replace(/:(?=\d+$)/, " "));
+    const to = parseListenAddress(
+      this.#handler.peersOf(this.#stream).localAddress.replace(/:(?=\d+$)/, " "),
+    );
     return greetings.forHttp({ address, port }, to);
   }
 
   get closesAfterThis(): boolean {
     const most = this.context.config.requestsPerConnectionMax;
     const isLast = this.#hasEnded || this.context.isDraining || this.#state === "body";
-    return isLast || this.#role.isOver === true || (most > 0 && this.#requests >= most);
+    return isLast || this.#handler.isObsolete === true || (most > 0 && this.#requests >= most);
   }
 
   get from(): Stream {
@@ -310,27 +317,27 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
 
   #next(keepsAlive: boolean): void {
     // A request that waits was not for us any more if we said close; after the client's end it still is.
-    const hasMore = keepsAlive && this.#held !== undefined && this.#state !== "body";
+    const hasMore = keepsAlive && this.#buffered !== undefined && this.#state !== "body";
     const isLast = !keepsAlive || this.#state === "body" || this.#hasEnded;
     if (isLast && !hasMore) {
-      this.#endInOrder();
+      this.#closeGracefully();
       return;
     }
     this.#state = "head";
     this.#giveExchangeBack();
     if (this.context.endsIdle) this.drain(false);
-    if (this.#state === "head" && !this.#isTaking) this.#goOn();
+    if (this.#state === "head" && !this.#isTaking) this.#continue();
   }
 
-  #goOn(): void {
-    if (this.#held !== undefined) this.#takeHeld(this.#held);
-    if (this.#state === "head" && this.#hasEnded) this.#endInOrder();
+  #continue(): void {
+    if (this.#buffered !== undefined) this.#takeBuffered(this.#buffered);
+    if (this.#state === "head" && this.#hasEnded) this.#closeGracefully();
     else if (this.#state === "body" && this.#hasEnded)
       this.breakOff(); // it will never be whole
     else if (this.#state === "head" || this.#state === "body") this.#resume();
-    else if (this.#state === "answering" && this.#held === undefined)
+    else if (this.#state === "answering" && this.#buffered === undefined)
       this.#resume(); // its end may come
-    else if (this.#held instanceof HeldRequest && this.#held.takesBody) this.#resume();
+    else if (this.#buffered instanceof PausedRequest && this.#buffered.takesBody) this.#resume();
   }
 
   pauseRequest(): void {
@@ -342,27 +349,27 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   }
 
   record(exchange: Exchange): void {
-    endRequest(this.#role, exchange, this.#stream, this.context);
+    endRequest(this.#handler, exchange, this.#stream, this.context);
   }
 
   recordMessages(exchange: Exchange): void {
-    const family = this.#role.familyOf(exchange);
-    if (family !== undefined) exchange.grpc.tellMessages(family);
+    const family = this.#handler.familyOf(exchange);
+    if (family !== undefined) exchange.grpc.reportMessages(family);
   }
 
   becomeTunnel(
-    request: KeptView,
+    request: StoredView,
     upstream: HttpUpstream,
     up: Stream,
     bytes: Uint8Array,
     headEnd: number,
     end: number,
   ): void {
-    const role = this.#role;
-    const ends = { down: this.#stream, up, upstream, role, request };
-    const said = { early: this.#held?.take(), hasEnded: this.#hasEnded };
-    this.#over(true);
-    if (openTunnel(ends, said, bytes, headEnd, end, this.context)) this.#resume();
+    const handler = this.#handler;
+    const ends = { down: this.#stream, up, upstream, role: handler, request };
+    const pending = { early: this.#buffered?.take(), hasEnded: this.#hasEnded };
+    this.#finish(true);
+    if (openTunnel(ends, pending, bytes, headEnd, end, this.context)) this.#resume();
   }
 
   // ---- flow
@@ -394,11 +401,11 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   /** With a request under way. Silence is measured here, the rest by the exchange. */
   #dueMs(exchange: Exchange): number {
     if (this.#state === "head") return exchange.dueMs;
-    return Math.min(exchange.dueMs, this.context.silentUntil(this.#activeMs));
+    return Math.min(exchange.dueMs, this.context.streamIdleDeadline(this.#activeMs));
   }
 
   requestDue(): void {
-    this.guarded(() => {
+    this.runProtected(() => {
       const nowMs = this.context.nowMs();
       const due = this.#exchange;
       if (due !== undefined && this.#dueMs(due) <= nowMs) this.#runDue(due, nowMs);
@@ -409,7 +416,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
 
   #runDue(exchange: Exchange, nowMs: number): void {
     if (this.#state === "head") {
-      this.#held = undefined;
+      this.#buffered = undefined;
       exchange.reset(nowMs);
       this.refuse(FAILURES.header_timeout);
     } else if (exchange.dueMs <= nowMs) exchange.runDue(nowMs);
@@ -422,18 +429,18 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const sinceMs = isIdle ? this.#activeMs : nowMs;
     const dueMs = sinceMs + this.context.config.idleTimeoutMs;
     if (dueMs > nowMs) return dueMs;
-    this.guarded(() => this.#endInOrder());
+    this.runProtected(() => this.#closeGracefully());
     return Number.POSITIVE_INFINITY;
   }
 
   // ---- ends
 
   /** All is said. */
-  #endInOrder(): void {
-    this.#held = undefined;
+  #closeGracefully(): void {
+    this.#buffered = undefined;
     if (this.#hasEnded) {
       this.#stream.close();
-      this.#over();
+      this.#finish();
       return;
     }
     this.#leaveStream();
@@ -444,7 +451,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   #leaveStream(): void {
     this.#state = "closed";
     this.#giveExchangeBack();
-    this.context.loggedIn.end(this);
+    this.context.pinnedUpstreams.end(this);
     this.#resume();
   }
 
@@ -452,43 +459,44 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     this.#hasEnded = true;
     if (this.#state === "body")
       this.breakOff(); // its body will never be whole
-    else if (this.#state === "head") this.#endInOrder();
-    else if (this.#state === "answering") this.#exchange?.tries.passEnd();
+    else if (this.#state === "head") this.#closeGracefully();
+    else if (this.#state === "answering") this.#exchange?.attempts.passEnd();
   }
 
   hangUp(): void {
     this.#exchange?.abandon();
     this.#stream.close();
-    this.#over();
+    this.#finish();
   }
 
   protected override closed(_stream: Stream, _reason: CloseReason): void {
     this.#abandonRequest();
-    this.#over();
+    this.#finish();
   }
 
-  drain(isLastCall: boolean): void {
-    if (this.#state !== "head" || this.#held !== undefined) return;
-    if (isLastCall || (this.#requests > 0 && this.#stream.isRetiring !== true)) this.#endInOrder();
+  drain(isFinal: boolean): void {
+    if (this.#state !== "head" || this.#buffered !== undefined) return;
+    if (isFinal || (this.#requests > 0 && this.#stream.isRetiring !== true))
+      this.#closeGracefully();
   }
 
   release(mayGo: (fd: number) => boolean): boolean {
-    const { config, loggedIn } = this.context;
+    const { config, pinnedUpstreams: loggedIn } = this.context;
     const isBetween =
-      this.#state === "head" && this.#held === undefined && this.#exchange === undefined;
+      this.#state === "head" && this.#buffered === undefined && this.#exchange === undefined;
     if (!isBetween || this.#hasEnded || this.#requests === 0) return false;
     // What is counted, or logged in, is known here alone.
     if (config.requestsPerConnectionMax > 0 || loggedIn.has(this)) return false;
     if (this.#stream.release?.(mayGo) !== true) return false;
-    this.#over();
+    this.#finish();
     return true;
   }
 
   /** Each request is decided by the snapshot of its moment. */
-  reconsider(): void {
-    this.#role.renew();
-    if (this.#held instanceof HeldRequest) this.#held.reconsider();
-    else if (this.#role.isOver === true) this.drain(true);
+  onSnapshotChanged(): void {
+    this.#handler.refresh();
+    if (this.#buffered instanceof PausedRequest) this.#buffered.onSnapshotChanged();
+    else if (this.#handler.isObsolete === true) this.drain(true);
   }
 
   breakOff(): void {
@@ -500,8 +508,8 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
       return;
     }
     this.#abandonRequest();
-    this.#held?.clear();
-    this.#held = undefined;
+    this.#buffered?.clear();
+    this.#buffered = undefined;
     this.#leaveStream();
     new LateReset(this.#stream, this, this.context, brokenBytes);
   }
@@ -509,22 +517,22 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
   cut(): void {
     this.#abandonRequest();
     this.#stream.reset();
-    this.#over();
+    this.#finish();
   }
 
   protected override abandon(): void {
     this.#stream.reset();
     this.#exchange?.abandon();
-    this.#over();
+    this.#finish();
   }
 
-  #over(isFollowed = false): void {
+  #finish(isFollowed = false): void {
     if (this.#state === "closed") return;
     this.#state = "closed";
-    this.#held?.clear();
-    this.#held = undefined;
+    this.#buffered?.clear();
+    this.#buffered = undefined;
     this.#giveExchangeBack();
-    this.context.loggedIn.end(this);
-    this.context.dismiss(this, isFollowed);
+    this.context.pinnedUpstreams.end(this);
+    this.context.unregister(this, isFollowed);
   }
 }

@@ -3,7 +3,7 @@ import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
 
 /** As many requests are under way at once before more exchanges are made and let go. */
-const EXCHANGES_KEPT_MAX = 1024;
+const FREE_EXCHANGES_MAX = 1024;
 
 export class HttpContext extends RequestContext {
   /** Not in use. */
@@ -18,7 +18,7 @@ export class HttpContext extends RequestContext {
 
   giveBack(exchange: Exchange): void {
     exchange.leave();
-    if (exchange.state === "over" && this.#exchanges.length < EXCHANGES_KEPT_MAX) {
+    if (exchange.state === "over" && this.#exchanges.length < FREE_EXCHANGES_MAX) {
       this.#exchanges.push(exchange);
     } else exchange.discard();
   }

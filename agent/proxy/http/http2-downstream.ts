@@ -12,15 +12,15 @@ import {
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import type { HttpRole } from "./handler.ts";
+import type { RequestHandler } from "./handler.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 
 export class Http2Downstream implements OpenConnection, ServerEvents, Due {
-  openAt = -1;
+  openIndex = -1;
   readonly #connection: ServerConnection;
-  readonly #serve: (lane: Stream) => void;
-  readonly #role: Pick<HttpRole, "renew" | "isOver">;
+  readonly #serve: (vconn: Stream) => void;
+  readonly #handler: Pick<RequestHandler, "refresh" | "isObsolete">;
   readonly #context: ThreadContext;
   readonly #deadline: Deadline;
   #activeMs: number;
@@ -30,12 +30,12 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   /** `role`: of every request on it. `serve` takes each lane over, `make` makes the connection of another kind. */
   constructor(
     stream: Stream,
-    role: Pick<HttpRole, "renew" | "isOver">,
+    handler: Pick<RequestHandler, "refresh" | "isObsolete">,
     context: ThreadContext,
-    serve: (lane: Stream) => void,
+    serve: (vconn: Stream) => void,
     make = (events: ServerEvents) => new ServerConnection(context.deps.http2, events, stream),
   ) {
-    this.#role = role;
+    this.#handler = handler;
     this.#serve = serve;
     this.#context = context;
     this.#deadline = new Deadline(context.deps.wheel, this);
@@ -47,11 +47,11 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   // ---- what the connection tells
 
-  onLane(lane: Stream): boolean {
-    this.#context.heard(this);
+  onVirtualConnection(vconn: Stream): boolean {
+    this.#context.markActive(this);
     const caller = this.#context.open.callerOf(this);
-    if (caller === undefined || !this.#context.claimRoom(caller)) return false;
-    this.#serve(lane);
+    if (caller === undefined || !this.#context.claimCapacity(caller)) return false;
+    this.#serve(vconn);
     return true;
   }
 
@@ -63,7 +63,7 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   onOver(left: LeftStream | undefined): void {
     this.#deadline.cancel();
-    if (left === undefined) this.#context.dismiss(this);
+    if (left === undefined) this.#context.unregister(this);
     else new Lingering(left.stream, this, this.#context, left.rest);
   }
 
@@ -103,8 +103,8 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
 
   // ---- ends
 
-  drain(isLastCall: boolean): void {
-    if (isLastCall || this.#connection.hasAsked) this.#connection.retire();
+  drain(isFinal: boolean): void {
+    if (isFinal || this.#connection.hasRequests) this.#connection.retire();
   }
 
   refuseNewStreams(): void {
@@ -115,8 +115,8 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     this.#connection.cut();
   }
 
-  reconsider(): void {
-    this.#role.renew();
-    if (this.#role.isOver === true) this.#connection.retire();
+  onSnapshotChanged(): void {
+    this.#handler.refresh();
+    if (this.#handler.isObsolete === true) this.#connection.retire();
   }
 }

@@ -6,10 +6,10 @@ import { MeshFixture, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
 import { bytesOf } from "../../base/bytes.ts";
 import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
 import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { asksLogin } from "./ntlm-pinning.ts";
+import { requestsLogin } from "./ntlm-pinning.ts";
 
 const get = (fields = ""): string => `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`;
-const say = (head: string, body: string): string =>
+const response = (head: string, body: string): string =>
   `HTTP/1.1 ${head}\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
 
 /** Knows its connections by whoever logged in on them last, as IIS and Apache do. */
@@ -18,18 +18,18 @@ function meshOf(shares = false): MeshFixture {
   const users = new Map<number, string>();
   app(mesh, (end, nth) => {
     if (!end.text.endsWith("\r\n\r\n")) return undefined;
-    const asked = end.take();
-    const [, user] = /^authorization: (?:negotiate|ntlm) (.*)\r$/im.exec(asked) ?? [];
+    const requestText = end.take();
+    const [, user] = /^authorization: (?:negotiate|ntlm) (.*)\r$/im.exec(requestText) ?? [];
     if (user !== undefined) users.set(nth, user);
     const known = users.get(nth);
     return known === undefined
-      ? say("401 Who\r\nWWW-Authenticate: Basic realm=x, Negotiate", "nobody")
-      : say("200 OK", `${known} by ${nth}`);
+      ? response("401 Who\r\nWWW-Authenticate: Basic realm=x, Negotiate", "nobody")
+      : response("200 OK", `${known} by ${nth}`);
   });
   return mesh;
 }
 
-function ask(mesh: MeshFixture, client: TextEnd, text: string): string {
+function request(mesh: MeshFixture, client: TextEnd, text: string): string {
   client.take();
   client.send(text);
   settle(mesh);
@@ -42,17 +42,19 @@ describe("a login that holds for a connection", () => {
       test(`is its client's alone (${scheme}, ${shares ? "one" : "a"} mesh connection for ${shares ? "all" : "each"})`, () => {
         const mesh = meshOf(shares);
         const [alice, bob, other] = [dial(mesh), dial(mesh), dial(mesh)];
-        expect(ask(mesh, alice, get())).toBe("nobody");
-        const page = ask(mesh, alice, get(`Authorization: ${scheme} alice\r\n`));
+        expect(request(mesh, alice, get())).toBe("nobody");
+        const page = request(mesh, alice, get(`Authorization: ${scheme} alice\r\n`));
         expect(page).toStartWith("alice by ");
-        expect(ask(mesh, bob, get())).toBe("nobody");
-        expect(ask(mesh, alice, get())).toBe(page);
-        expect(ask(mesh, other, get(`authorization: ${scheme} other\r\n`))).toStartWith("other by");
-        expect(ask(mesh, bob, get())).toBe("nobody");
-        expect(ask(mesh, alice, get())).toBe(page);
+        expect(request(mesh, bob, get())).toBe("nobody");
+        expect(request(mesh, alice, get())).toBe(page);
+        expect(request(mesh, other, get(`authorization: ${scheme} other\r\n`))).toStartWith(
+          "other by",
+        );
+        expect(request(mesh, bob, get())).toBe("nobody");
+        expect(request(mesh, alice, get())).toBe(page);
         alice.end();
         settle(mesh);
-        for (let i = 0; i < 5; i++) expect(ask(mesh, dial(mesh), get())).toBe("nobody");
+        for (let i = 0; i < 5; i++) expect(request(mesh, dial(mesh), get())).toBe("nobody");
       });
 
   test("is one in whatever case, and behind another scheme", () => {
@@ -67,7 +69,7 @@ describe("a login that holds for a connection", () => {
     ] as const) {
       const bytes = bytesOf(get(`authorization: ${value}\r\n`));
       expect(readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS)).toBeGreaterThan(0);
-      expect([value, asksLogin(head)]).toEqual([value, expected]);
+      expect([value, requestsLogin(head)]).toEqual([value, expected]);
     }
   });
 
@@ -88,9 +90,9 @@ describe("a login that holds for a connection", () => {
   test("leaves connections of other clients pooled", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) =>
-      end.take().endsWith("\r\n\r\n") ? say("200 OK", "hello") : undefined,
+      end.take().endsWith("\r\n\r\n") ? response("200 OK", "hello") : undefined,
     );
-    for (let i = 0; i < 5; i++) ask(mesh, dial(mesh), get("authorization: Basic Tm8=\r\n"));
+    for (let i = 0; i < 5; i++) request(mesh, dial(mesh), get("authorization: Basic Tm8=\r\n"));
     expect(apps.length).toBe(1);
   });
 });

@@ -14,7 +14,7 @@ export interface Client {
 /** Kerberos and Nego2 are older and newer names of the same (MS-N2HT). A field may list several schemes. */
 const SCHEME = /(?:^|,)\s*(?:ntlm|negotiate|nego2|kerberos)(?=$|[\s,])/i;
 
-export const asksLogin = (head: Head): boolean => names(head, "authorization");
+export const requestsLogin = (head: Head): boolean => names(head, "authorization");
 export const offersLogin = (head: Head): boolean => names(head, "www-authenticate");
 
 function names(head: Head, field: string): boolean {
@@ -35,16 +35,20 @@ function mayName({ bytes, fields }: Head, index: number): boolean {
 }
 
 /** A client of HTTP/2 may be a balancer, whose users share its connection and the lanes in it: what one of them did ends with the request. */
-export function keepForClient(upstream: HttpUpstream, client: Client, loggedIn: LoggedIn): void {
-  if (client.from.speaks !== undefined) upstream.close();
-  else upstream.cluster.release(upstream, () => loggedIn.keep(client, upstream));
+export function pinToClient(
+  upstream: HttpUpstream,
+  client: Client,
+  pinnedUpstreams: PinnedUpstreams,
+): void {
+  if (client.from.wireProtocol !== undefined) upstream.close();
+  else upstream.cluster.release(upstream, () => pinnedUpstreams.pin(client, upstream));
 }
 
 /** Of a thread. Each lies here between the requests of its client connection. */
-export class LoggedIn {
+export class PinnedUpstreams {
   readonly #upstreams = new Map<Client, HttpUpstream>();
 
-  keep(client: Client, upstream: HttpUpstream): void {
+  pin(client: Client, upstream: HttpUpstream): void {
     this.end(client);
     this.#upstreams.set(client, upstream);
   }

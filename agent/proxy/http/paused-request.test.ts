@@ -1,15 +1,15 @@
 // Requests that wait for their decision: whatever the exchange, it goes as it does without waiting, and nothing is left of those that end meanwhile.
 import { afterAll, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { SCENARIOS } from "../../../test/support/http/exchange-scenarios.ts";
-import { answerEach, Hop, type HopOptions, OK, WAYS } from "../../../test/support/http/one-hop.ts";
+import { Hop, type HopOptions, OK, respondEach, WAYS } from "../../../test/support/http/one-hop.ts";
 import { CLIENT_ID } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { SharedRoom } from "../../base/dynamic-quota.ts";
+import type { DynamicQuota } from "../../base/dynamic-quota.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { MeshView } from "../context/mesh-view.ts";
-import { WantedBody } from "../filters/ext-authz/body.ts";
-import type { HttpRole } from "./handler.ts";
-import type { Held } from "./paused-request.ts";
+import { BufferedBody } from "../filters/ext-authz/body.ts";
+import type { RequestHandler } from "./handler.ts";
+import type { Pause } from "./paused-request.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const LATEST_MS = 5_000;
@@ -19,20 +19,20 @@ let waiting: (() => void)[];
 let cancelled: number;
 let overdue: number;
 /** What a request waits for first. */
-let first: (head: RequestHead) => Held | undefined;
+let first: (head: RequestHead) => Pause | undefined;
 beforeEach(() => {
   [waiting, cancelled, overdue] = [[], 0, 0];
-  first = () => new Asking();
+  first = () => new FakePause();
 });
 
-class Asking implements Held {
+class FakePause implements Pause {
   readonly is = "held";
   readonly withinMs = LATEST_MS;
-  isAnswered = false;
+  isResolved = false;
 
-  ask(goOn: () => void): void {
+  start(goOn: () => void): void {
     waiting.push(() => {
-      this.isAnswered = true;
+      this.isResolved = true;
       goOn();
     });
   }
@@ -42,30 +42,30 @@ class Asking implements Held {
 }
 
 /** Every request waits once; what comes too late is let through, and counted. */
-function holding(role: HttpRole): HttpRole {
+function pausing(role: RequestHandler): RequestHandler {
   const decide = role.decide.bind(role);
-  role.decide = (head: RequestHead, held: Held | undefined, from: Stream) => {
+  role.decide = (head: RequestHead, held: Pause | undefined, from: Stream) => {
     const wanted = held === undefined ? first(head) : undefined;
     if (wanted !== undefined) return wanted;
-    if (held instanceof Asking && !held.isAnswered) overdue++;
+    if (held instanceof FakePause && !held.isResolved) overdue++;
     return decide(head, undefined, from);
   };
   return role;
 }
 
-const makeRole = MeshView.prototype.role;
-const spy = spyOn(MeshView.prototype, "role");
+const makeRole = MeshView.prototype.requestHandler;
+const spy = spyOn(MeshView.prototype, "requestHandler");
 beforeAll(() => {
-  spy.mockImplementation(function (this: MeshView, key: string, make: () => HttpRole) {
-    return makeRole.call(this, key, () => holding(make()));
+  spy.mockImplementation(function (this: MeshView, key: string, make: () => RequestHandler) {
+    return makeRole.call(this, key, () => pausing(make()));
   });
 });
 afterAll(() => spy.mockRestore());
 
 /** Answers whatever waits, until nothing does. */
-function answerAll(hop: Hop): void {
+function resumeAll(hop: Hop): void {
   while (waiting.length > 0) {
-    for (const answer of waiting.splice(0)) answer();
+    for (const resume of waiting.splice(0)) resume();
     hop.pass();
   }
 }
@@ -73,18 +73,18 @@ const planeOf = (hop: Hop, { way }: HopOptions) =>
   hop.mesh[way === "inbound" ? "server" : "client"].plane;
 
 describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
-  test.each(Object.entries(SCENARIOS))("%s", (_, { says, answer, ends, prepare }) => {
+  test.each(Object.entries(SCENARIOS))("%s", (_, { clientSteps: says, makeApp, ends, prepare }) => {
     if (prepare !== undefined && way !== "outbound") return; // of routes, which only callers have
-    const hop = new Hop(answer(), { way, wire: "shared connection" });
+    const hop = new Hop(makeApp(), { way, wire: "shared connection" });
     prepare?.(hop);
     for (const part of says) {
-      if (typeof part === "string") hop.say(part);
+      if (typeof part === "string") hop.send(part);
       else part(hop);
-      answerAll(hop);
+      resumeAll(hop);
     }
     hop.pass(2_000);
     expect(hop.client.text).toEndWith(ends);
-    expect([planeOf(hop, { way }).context.heldRequests, overdue]).toEqual([0, 0]);
+    expect([planeOf(hop, { way }).context.pausedRequests, overdue]).toEqual([0, 0]);
     hop.expectNothingLeft();
   });
 });
@@ -92,20 +92,20 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
 describe("where the decision needs the body", () => {
   const early = ["an answer before the request is whole", "a conversation in both directions"];
   const scenarios = Object.entries(SCENARIOS).filter(([name]) => !early.includes(name));
-  test.each(scenarios)("%s", (_, { says, answer, ends, prepare }) => {
+  test.each(scenarios)("%s", (_, { clientSteps: says, makeApp, ends, prepare }) => {
     if (prepare !== undefined) return;
     for (const bytesMax of [3, 1_000_000]) {
       const body = { bytesMax, allowsPartial: true, isRaw: true };
       first = (head) =>
-        head.bodyKind === "none" ? undefined : new WantedBody({ name: "", body }, head);
-      const hop = new Hop(answer(), { way: "inbound" });
+        head.bodyKind === "none" ? undefined : new BufferedBody({ name: "", body }, head);
+      const hop = new Hop(makeApp(), { way: "inbound" });
       for (const part of says) {
-        if (typeof part === "string") hop.say(part);
+        if (typeof part === "string") hop.send(part);
         else part(hop);
       }
       hop.pass(2_000);
       expect(hop.client.text).toEndWith(ends);
-      expect(hop.mesh.server.plane.context.heldBytes).toBe(0);
+      expect(hop.mesh.server.plane.context.pausedBytes).toBe(0);
       hop.expectNothingLeft();
     }
   });
@@ -113,23 +113,23 @@ describe("where the decision needs the body", () => {
 
 describe.each([...WAYS])("%s", (way) => {
   test("the app sees nothing before the decision, and the client's end while it waits is no loss", () => {
-    const hop = new Hop(answerEach(OK), { way });
-    hop.say(GET);
+    const hop = new Hop(respondEach(OK), { way });
+    hop.send(GET);
     expect([hop.seen, hop.client.text, waiting.length]).toEqual(["", "", 1]);
     hop.client.end();
     hop.pass();
-    answerAll(hop);
+    resumeAll(hop);
     expect(hop.client.text).toMatch(/^HTTP\/1.1 200 OK\r\n[\s\S]*ok$/);
     hop.expectNothingLeft();
   });
 
   test("who hangs up is not decided any more, and is told of", () => {
-    const hop = new Hop(answerEach(OK), { way, accessLog: "on" });
-    hop.say(GET);
+    const hop = new Hop(respondEach(OK), { way, accessLog: "on" });
+    hop.send(GET);
     hop.client.stream?.reset();
     hop.pass();
-    expect([cancelled, planeOf(hop, { way }).context.heldRequests]).toEqual([1, 0]);
-    answerAll(hop);
+    expect([cancelled, planeOf(hop, { way }).context.pausedRequests]).toEqual([1, 0]);
+    resumeAll(hop);
     expect(hop.seen).toBe("");
     const records = hop.mesh[way === "inbound" ? "server" : "client"].records();
     expect(records).toMatchObject([{ method: "GET", response_code: 0, response_flags: "DC" }]);
@@ -137,11 +137,11 @@ describe.each([...WAYS])("%s", (way) => {
   });
 
   test("a body that never becomes whole ends with its client", () => {
-    const hop = new Hop(answerEach(OK), { way });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
+    const hop = new Hop(respondEach(OK), { way });
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
     hop.client.end();
     hop.pass();
-    answerAll(hop);
+    resumeAll(hop);
     expect(hop.isOver).toBe(true);
     hop.expectNothingLeft();
   });
@@ -149,41 +149,41 @@ describe.each([...WAYS])("%s", (way) => {
   test("a body's pace is its client's matter only from the decision on", () => {
     const whole = (end: { text: string }) => (end.text.endsWith("abcdefghi") ? OK : undefined);
     const hop = new Hop(whole, { way, config: { bodyTimeoutMs: 1_000 } });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
     hop.pass(3_000);
-    answerAll(hop);
-    hop.say("defghi");
+    resumeAll(hop);
+    hop.send("defghi");
     expect(hop.client.text).toBe(OK);
     hop.expectNothingLeft();
   });
 
   test("an answer that does not come in time is decided without", () => {
-    const hop = new Hop(answerEach(OK), { way });
-    hop.say(GET);
+    const hop = new Hop(respondEach(OK), { way });
+    hop.send(GET);
     hop.pass(LATEST_MS + 100);
     expect([overdue, hop.client.text]).toEqual([1, OK]);
-    answerAll(hop); // it comes after all
+    resumeAll(hop); // it comes after all
     expect(hop.client.text).toBe(OK);
     hop.expectNothingLeft();
   });
 
   test("no more wait than may: others are refused at once, and keep their connection", () => {
-    const hop = new Hop(answerEach(OK), { way, config: { heldRequestsMax: 2 } });
+    const hop = new Hop(respondEach(OK), { way, config: { pausedRequestsMax: 2 } });
     const clients = [hop.client, hop.dial(), hop.dial()];
-    for (const client of clients) hop.say(GET, client);
+    for (const client of clients) hop.send(GET, client);
     expect(waiting).toHaveLength(2);
     expect(clients.map((client) => client.text.slice(0, 12))).toEqual(["", "", "HTTP/1.1 503"]);
-    answerAll(hop);
+    resumeAll(hop);
     clients[2]?.take();
-    hop.say(GET, clients[2]);
-    answerAll(hop);
+    hop.send(GET, clients[2]);
+    resumeAll(hop);
     expect(clients.map((client) => client.text)).toEqual([OK, OK, OK]);
     hop.expectNothingLeft();
   });
 
   test("a long wait is no idle connection, and ends with the agent's drain at the latest", () => {
-    const hop = new Hop(answerEach(OK), { way, config: { idleTimeoutMs: 1_000 } });
-    hop.say(GET);
+    const hop = new Hop(respondEach(OK), { way, config: { idleTimeoutMs: 1_000 } });
+    hop.send(GET);
     hop.pass(3_000);
     expect(hop.isOver).toBe(false);
     hop.expectNothingLeft();
@@ -191,10 +191,10 @@ describe.each([...WAYS])("%s", (way) => {
 });
 
 test("a caller may hold as many as are still free, so that another finds room", () => {
-  const hop = new Hop(answerEach(OK), { way: "inbound", config: { heldRequestsMax: 9 } });
+  const hop = new Hop(respondEach(OK), { way: "inbound", config: { pausedRequestsMax: 9 } });
   const ask = (address: string) => {
     const end = hop.dial(address);
-    hop.say(GET, end);
+    hop.send(GET, end);
     return end;
   };
   const isRefused = ({ text }: { text: string }) => text.startsWith("HTTP/1.1 503");
@@ -202,28 +202,28 @@ test("a caller may hold as many as are still free, so that another finds room", 
   expect(greedy.filter(isRefused)).toHaveLength(4);
   const modest = ["10.0.0.9", "10.0.0.9", "10.0.0.10"].map((address) => ask(address));
   expect(modest.filter(isRefused)).toEqual([]);
-  const { roomForRequests } = hop.mesh.server.plane.context;
+  const { pausedRequestQuota: roomForRequests } = hop.mesh.server.plane.context;
   expect([roomForRequests.used, roomForRequests.callers]).toEqual([8, 3]);
-  answerAll(hop);
+  resumeAll(hop);
   expect([modest.every(({ text }) => text === OK), roomForRequests.callers]).toEqual([true, 0]);
 });
 
 test("local programs are counted by their workload, callers of other hosts by their identity", () => {
-  const hop = new Hop(answerEach(OK), { way: "mesh" });
-  hop.say(GET);
+  const hop = new Hop(respondEach(OK), { way: "mesh" });
+  hop.send(GET);
   const { client, server } = hop.mesh;
-  const [sent, received] = [client, server].map((one) => one.plane.context.roomForRequests);
-  const takes = [sent, received].map((room) => spyOn(room as SharedRoom, "take"));
-  answerAll(hop);
+  const [sent, received] = [client, server].map((one) => one.plane.context.pausedRequestQuota);
+  const takes = [sent, received].map((quota) => spyOn(quota as DynamicQuota, "take"));
+  resumeAll(hop);
   const callers = takes.map(({ mock }) => [...new Set(mock.calls.map(([caller]) => caller))]);
   expect(callers).toEqual([["workload default/client"], [CLIENT_ID]]);
 });
 
 test("the snapshot of the moment decides, not the one that stood when it came", () => {
-  const hop = new Hop(answerEach(OK), { way: "outbound" });
-  hop.say(GET);
+  const hop = new Hop(respondEach(OK), { way: "outbound" });
+  hop.send(GET);
   hop.mesh.swapClient({ services: [], endpoints: [] });
-  answerAll(hop);
+  resumeAll(hop);
   expect(hop.client.text).toStartWith("HTTP/1.1 404");
   expect(hop.seen).toBe("");
   hop.expectNothingLeft();

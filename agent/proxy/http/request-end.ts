@@ -1,13 +1,13 @@
 // The end of every request, inbound and outbound. Only this file reports requests to metrics, traces, access log and flight recorder.
 import type { Stream } from "../../base/net/net.ts";
 import type { Exchange } from "./exchange.ts";
-import type { HttpRole } from "./handler.ts";
+import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { EndedCall, isFailed } from "./request/access-record.ts";
 
 /** `downstream`: the stream it came by. */
 export function endRequest(
-  role: HttpRole,
+  handler: RequestHandler,
   exchange: Exchange,
   downstream: Stream,
   { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
@@ -17,7 +17,7 @@ export function endRequest(
   if (isLogged && named !== undefined) named.traceId = exchange.trace?.traceId;
   exchange.trace?.end(exchange, downstream);
   exchange.trace = undefined;
-  const family = role.familyOf(exchange);
+  const family = handler.familyOf(exchange);
   if (family === undefined) return;
   family.record(
     exchange.status,
@@ -34,5 +34,5 @@ export function endRequest(
   }
   if (!isLogged) return;
   const durationMs = nowMs - exchange.startMs;
-  accessLog.ended(new EndedCall(exchange, downstream, role, family.traffic, durationMs, clock));
+  accessLog.ended(new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock));
 }

@@ -6,15 +6,15 @@ import type { ForwardPlan } from "./request/traffic-plan.ts";
 
 /** Envoy's: the wait between tries grows to ten times the first. */
 const BACKOFF_GROWTH_MAX = 10;
-const NOWHERE: readonly number[] = [];
-const TRIES_IN_A_PLACE = 2;
+const NONE: readonly number[] = [];
+const ATTEMPTS_PER_PRIORITY = 2;
 
 export class Retries {
   count = 0;
   /** Positions of the cluster's targets that failed this request. */
-  tried: readonly number[] = NOWHERE;
+  tried: readonly number[] = NONE;
   /** The same, also where a retry may go there again. */
-  #asked: readonly number[] = NOWHERE;
+  #attempted: readonly number[] = NONE;
   readonly #random: Random;
   #backoff: Backoff | undefined;
   /** Counts against the cluster's retries until the next one, or until the request is over. */
@@ -26,13 +26,13 @@ export class Retries {
 
   reset(): void {
     this.count = 0;
-    this.tried = NOWHERE;
-    this.#asked = NOWHERE;
+    this.tried = NONE;
+    this.#attempted = NONE;
     this.#backoff = undefined;
   }
 
   /** Whether the plan and the cluster's budget leave one more. Each must find room anew: while an outage lasts there is less and less. */
-  may(plan: ForwardPlan): boolean {
+  tryClaim(plan: ForwardPlan): boolean {
     const { retry, cluster } = plan;
     if (retry === undefined || cluster === undefined || this.count >= retry.attempts) return false;
     this.release();
@@ -46,19 +46,19 @@ export class Retries {
     this.#backoff ??= new Backoff({ baseMs, maxMs: baseMs * BACKOFF_GROWTH_MAX }, this.#random);
     if (plan.retry?.mayRepeat !== true) this.tried = [...this.tried, position];
     this.count++;
-    if (plan.retry?.leavesPlaces === true) this.#leavePlaces(plan, position);
+    if (plan.retry?.retriesRemoteLocalities === true) this.#excludeTriedPriorities(plan, position);
     return this.#backoff.nextMs();
   }
 
   /** As Envoy does: after every second try, those endpoints are left out that are as near as one that was tried. */
-  #leavePlaces({ cluster }: ForwardPlan, position: number): void {
-    this.#asked = [...this.#asked, position];
-    if (this.count % TRIES_IN_A_PLACE !== 0) return;
-    this.tried = [...this.tried, ...(cluster?.asNearAs(this.#asked) ?? [])];
+  #excludeTriedPriorities({ cluster }: ForwardPlan, position: number): void {
+    this.#attempted = [...this.#attempted, position];
+    if (this.count % ATTEMPTS_PER_PRIORITY !== 0) return;
+    this.tried = [...this.tried, ...(cluster?.withSamePriority(this.#attempted) ?? [])];
   }
 
   /** All that the policy allowed were used. */
-  areSpent(plan: ForwardPlan | undefined): boolean {
+  areExhausted(plan: ForwardPlan | undefined): boolean {
     return this.count > 0 && this.count >= (plan?.retry?.attempts ?? 0);
   }
 

@@ -25,16 +25,16 @@ const connecting = (authority: string, more: Fields = []): Fields => [
 function peerOf(mesh: MeshFixture, as = SERVER_ID, serverName = ""): Http2End {
   const end = new Http2End("client");
   const peer = { identity: PEER, serverName, alpn: "h2", as };
-  const [near, far] = mesh.server.network.accept(end, { address: "10.0.0.9", mesh: peer });
-  end.attach(far);
-  mesh.server.plane.acceptTunnels(near, (mine) => serveHbone(mesh.server.plane, near, mine));
+  const [local, remote] = mesh.server.network.accept(end, { address: "10.0.0.9", mesh: peer });
+  end.attach(remote);
+  mesh.server.plane.acceptTunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
   settle(mesh);
   end.take();
   return end;
 }
 
 /** What a CONNECT on stream 1 is answered. */
-function asked(mesh: MeshFixture, fields = connecting(APP), as = SERVER_ID): string[] {
+function connectFrames(mesh: MeshFixture, fields = connecting(APP), as = SERVER_ID): string[] {
   const peer = peerOf(mesh, as);
   peer.headers(1, fields, false);
   settle(mesh);
@@ -213,11 +213,11 @@ describe("a tunnel of HBONE", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     mesh.swapServer(allowing("cluster.local/ns/shop/sa/other"));
-    expect(asked(mesh)).toEqual(declined(401));
+    expect(connectFrames(mesh)).toEqual(declined(401));
     expect(apps).toEqual([]);
     expect(mesh.server.refusals).toHaveLength(1);
     mesh.swapServer(allowing("cluster.local/ns/shop/sa/cart"));
-    expect(asked(mesh)).toEqual(["HEADERS 1 :status=200"]);
+    expect(connectFrames(mesh)).toEqual(["HEADERS 1 :status=200"]);
   });
 
   test("is reset once a new policy would not admit it, or its port is declared no more, or by another identity", () => {
@@ -241,7 +241,7 @@ describe("a tunnel of HBONE", () => {
   });
 
   test("to an app that is not there is a 503", () => {
-    expect(asked(opaqueMesh())).toEqual(declined(503));
+    expect(connectFrames(opaqueMesh())).toEqual(declined(503));
   });
 
   test.each([
@@ -259,7 +259,7 @@ describe("a tunnel of HBONE", () => {
   ] as const)("to %s is a %d by name: %s", (authority, status, reason) => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
-    expect(asked(mesh, connecting(authority))).toEqual(declined(status));
+    expect(connectFrames(mesh, connecting(authority))).toEqual(declined(status));
     expect(mesh.server.count("ironmesh_connections_refused_total", { reason })).toBe(1);
     expect(apps).toEqual([]);
     nothingIsLeft(mesh);
@@ -268,7 +268,7 @@ describe("a tunnel of HBONE", () => {
   test("to the port of another identity than the one it was shown is a 400", () => {
     const mesh = opaqueMesh();
     const as = workload("other").identity;
-    expect(asked(mesh, connecting(APP), as)).toEqual(declined(400));
+    expect(connectFrames(mesh, connecting(APP), as)).toEqual(declined(400));
     const reason = "another_identity";
     expect(mesh.server.count("ironmesh_connections_refused_total", { reason })).toBe(1);
   });
@@ -277,7 +277,7 @@ describe("a tunnel of HBONE", () => {
 describe("on a connection of HBONE", () => {
   const refused = (fields: Fields, options: FixtureOptions = {}) => {
     const mesh = opaqueMesh(options);
-    const seen = asked(mesh, fields);
+    const seen = connectFrames(mesh, fields);
     const count = (reason: string) => mesh.server.count("ironmesh_http2_refused_total", { reason });
     return { seen, count };
   };

@@ -5,62 +5,64 @@
 import { isIpv6Text, parseIpv4 } from "../../base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "../../base/net/net.ts";
 import { TunnelServer } from "../../protocol/http2/pools/hbone-server.ts";
-import type { TunnelLane } from "../../protocol/http2/pools/hbone-stream.ts";
+import type { AcceptedTunnel } from "../../protocol/http2/pools/hbone-stream.ts";
 import { type Arrival, inboundFor } from "../context/arrival.ts";
-import type { Plane, RefusalReason } from "../context/proxy-context.ts";
+import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
 import { Http2Downstream } from "../http/http2-downstream.ts";
 import { serveInboundHttp } from "./inbound.ts";
-import { carryInboundTcp, carryInboundTls } from "./tcp.ts";
+import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 
 const BAD_REQUEST = 400;
 /** As ztunnel answers whom a policy refuses. */
 const UNAUTHORIZED = 401;
 const NOT_FOUND = 404;
 const UNAVAILABLE = 503;
-const NOWHERE = { address: "", port: 0 };
+const NO_DESTINATION = { address: "", port: 0 };
 /** Each request is decided by itself. */
-const NO_ROLE = { renew() {} };
+const NO_HANDLER = { refresh() {} };
 
 /** The connection is admitted, its peer proven, and `peer.as` is who it was shown to be speaking with. */
-export function serveHbone(plane: Plane, stream: Stream, peer: MeshPeer): void {
+export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
   new Http2Downstream(
     stream,
-    NO_ROLE,
-    plane.context,
+    NO_HANDLER,
+    proxy.context,
     () => {},
     (events) =>
-      new TunnelServer(plane.deps.http2, events, stream, (lane) => {
-        serveTunnel(plane, lane, peer);
-        plane.context.dropClaim();
+      new TunnelServer(proxy.deps.http2, events, stream, (tunnel) => {
+        serveTunnel(proxy, tunnel, peer);
+        proxy.context.dropClaim();
       }),
   );
 }
 
-function serveTunnel(plane: Plane, lane: TunnelLane, peer: MeshPeer): void {
-  const caller = { identity: peer.identity, address: lane.peerAddress };
+function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer): void {
+  const caller = { identity: peer.identity, address: tunnel.peerAddress };
   const refuse = (status: number, reason: RefusalReason, destination: OriginalDestination) => {
-    lane.refusal = status;
-    plane.refuse(lane, reason, { destination, identity: peer.identity });
+    tunnel.refusal = status;
+    proxy.refuse(tunnel, reason, { destination, identity: peer.identity });
   };
-  const to = parseTarget(lane.authority);
+  const to = parseTarget(tunnel.authority);
   if (to === undefined) {
-    refuse(BAD_REQUEST, "authority_invalid", NOWHERE);
+    refuse(BAD_REQUEST, "authority_invalid", NO_DESTINATION);
     return;
   }
-  const inbound = plane.view && inboundFor(plane.view, { is: "tunnel", ...to, as: undefined });
+  const inbound = proxy.view && inboundFor(proxy.view, { is: "tunnel", ...to, as: undefined });
   const arrival: Arrival = { is: "tunnel", ...to, as: peer.as };
   if (inbound === undefined) refuse(NOT_FOUND, "not_declared", to);
   else if (inbound.workload.identity !== peer.as) refuse(BAD_REQUEST, "another_identity", to);
   else if (inbound.at.port.isTls === true) {
-    lane.open(); // policy may ask for the server name, which is said once the tunnel stands
-    carryInboundTls(plane, inbound, arrival, caller, lane);
+    tunnel.open(); // policy may ask for the server name, which is said once the tunnel stands
+    relayInboundTls(proxy, inbound, arrival, caller, tunnel);
   } else if (inbound.at.port.protocol === "http") {
-    lane.open(); // each request is answered by itself
-    serveInboundHttp(plane, inbound, arrival, caller, lane);
+    tunnel.open(); // each request is answered by itself
+    serveInboundHttp(proxy, inbound, arrival, caller, tunnel);
   } else {
-    lane.refusal = UNAUTHORIZED;
-    carryInboundTcp(plane, inbound, arrival, caller, lane, { whenConnected: () => lane.open() });
-    lane.refusal = UNAVAILABLE; // should the app not be there
+    tunnel.refusal = UNAUTHORIZED;
+    relayInboundTcp(proxy, inbound, arrival, caller, tunnel, {
+      whenConnected: () => tunnel.open(),
+    });
+    tunnel.refusal = UNAVAILABLE; // should the app not be there
   }
 }
 

@@ -3,14 +3,14 @@ import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
 import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
-import type { TlsTerms } from "../../base/net/tls-settings.ts";
+import type { TlsSettings } from "../../base/net/tls-settings.ts";
 
-const SIMPLE: TlsTerms = {
+const SIMPLE: TlsSettings = {
   ...{ credentials: [{ name: "shop" }], minVersion: "TLSv1.2", maxVersion: "TLSv1.3", alpn: [] },
 };
-const MUTUAL: TlsTerms = {
+const MUTUAL: TlsSettings = {
   ...SIMPLE,
-  clients: { isRequired: true, authorities: { name: "shop" } },
+  clients: { isRequired: true, trustedCas: { name: "shop" } },
 };
 
 describe("a connection that began by other terms of its port than those that hold now ends", () => {
@@ -23,8 +23,9 @@ describe("a connection that began by other terms of its port than those that hol
     ] as const)
       test(`${protocol}: ${name}`, () => {
         const mesh = new MeshFixture();
-        mesh.server.plane.endTls = (carrier, _hello, _terms, client) => client.proven(carrier);
-        const use = (endsTls: TlsTerms | undefined) =>
+        mesh.server.plane.terminateTls = (carrier, _hello, _terms, client) =>
+          client.onEstablished(carrier);
+        const use = (endsTls: TlsSettings | undefined) =>
           mesh.swapServer(serverWith({ endsTls, protocol, mtls: "disable" }));
         use(before);
         app(mesh, () => ok());
@@ -33,17 +34,17 @@ describe("a connection that began by other terms of its port than those that hol
         caller.attach(mesh.server.arrive(caller, { address: "198.51.100.7", to }));
         if (before !== undefined) caller.send(Uint8Array.from(helloFor("shop.example.com")));
         settle(mesh);
-        const isAnswered = (): boolean => {
+        const getsResponse = (): boolean => {
           caller.take();
           caller.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
           settle(mesh);
           return caller.take() === ok();
         };
-        expect(isAnswered()).toBe(true);
+        expect(getsResponse()).toBe(true);
         use(after);
         settle(mesh);
-        expect(isAnswered()).toBe(isServed);
-        const told = isServed || protocol === "tcp" ? [] : [{ by: "tls_changed" }];
-        expect(mesh.server.refusals).toMatchObject(told);
+        expect(getsResponse()).toBe(isServed);
+        const expected = isServed || protocol === "tcp" ? [] : [{ by: "tls_changed" }];
+        expect(mesh.server.refusals).toMatchObject(expected);
       });
 });

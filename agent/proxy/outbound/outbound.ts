@@ -6,121 +6,138 @@ import type { ServicePort } from "../../policy/snapshot.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { detectProtocol, type TakeOver } from "../connection/detection.ts";
-import { type Destined, destinedFor, entersDirectly, serviceOf } from "../context/destination.ts";
+import {
+  entersDirectly,
+  type ResolvedDestination,
+  resolveDestination,
+  serviceOf,
+} from "../context/destination.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import { lead } from "../filters/chain.ts";
-import { DelayedAnswer } from "../filters/fault-delay.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import { route } from "../filters/chain.ts";
+import { DelayedReply } from "../filters/fault-delay.ts";
 import { Routing } from "../filters/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
-import type { HttpRole } from "../http/handler.ts";
+import type { RequestHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
-import type { Held } from "../http/paused-request.ts";
+import type { Pause } from "../http/paused-request.ts";
 import type { Peers } from "../http/request/access-record.ts";
-import type { ForwardPlan, LocalAnswer } from "../http/request/traffic-plan.ts";
-import { carryOutboundTcp } from "./tcp.ts";
-import { carryOutboundTls, isTls } from "./tls.ts";
+import type { ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
+import { relayOutboundTcp } from "./tcp.ts";
+import { isTls, relayOutboundTls } from "./tls.ts";
 
 export function serveOutbound(
-  plane: Plane,
+  proxy: ProxyContext,
   view: MeshView,
   stream: Stream,
   original: OriginalDestination,
   workload: number | undefined,
 ): void {
   const client = view.client(workload);
-  const destined = destinedFor(view, original, client);
-  const protocol = protocolOf(view, destined, original);
-  const { log } = plane.deps;
+  const destination = resolveDestination(view, original, client);
+  const protocol = protocolOf(view, destination, original);
+  const { log } = proxy.deps;
   if (log.isDebug)
     log.debug("outbound connection accepted", {
       from: `${stream.peerAddress}:${stream.peerPort}`,
       client: client.name,
       to: `${original.address}:${original.port}`,
-      destination: serviceOf(view, destined)?.host ?? "not in the mesh",
+      destination: serviceOf(view, destination)?.host ?? "not in the mesh",
       protocol,
     });
-  const serve: TakeOver = (spoken, spoke) => {
-    if (spoken === "http") serveOutboundHttp(plane, client, stream, original);
-    else if (spoke === undefined && isTls(view, destined, original))
-      carryOutboundTls(plane, client, destined, stream, original);
-    else carryOutboundTcp(plane, client, destined, stream, original, { spoke });
+  const serve: TakeOver = (detected, onFirstByte) => {
+    if (detected === "http") serveOutboundHttp(proxy, client, stream, original);
+    else if (onFirstByte === undefined && isTls(view, destination, original))
+      relayOutboundTls(proxy, client, destination, stream, original);
+    else relayOutboundTcp(proxy, client, destination, stream, original, { onFirstByte });
   };
-  const place = `to ${original.address} ${original.port}`;
-  if (protocol === "auto") detectProtocol(stream, plane.context, place, serve);
+  const destinationKey = `to ${original.address} ${original.port}`;
+  if (protocol === "auto") detectProtocol(stream, proxy.context, destinationKey, serve);
   else serve(protocol === "http" ? "http" : "opaque");
 }
 
-function protocolOf(view: MeshView, destined: Destined, original: OriginalDestination): Protocol {
-  if (destined.is === "listener") return "http";
-  if (destined.is === "stranger") {
+function protocolOf(
+  view: MeshView,
+  destination: ResolvedDestination,
+  original: OriginalDestination,
+): Protocol {
+  if (destination.is === "listener") return "http";
+  if (destination.is === "stranger") {
     // Looked at only where a Host could name one of ours; else a server that speaks first would be kept waiting for nothing.
     return view.isHttpPort(original.port) ? "auto" : "tcp";
   }
-  return portOf(view, destined)?.protocol ?? "auto";
+  return portOf(view, destination)?.protocol ?? "auto";
 }
 
 /** Of the service that was meant, or whose endpoint was dialled. */
-function portOf(view: MeshView, destined: Destined): ServicePort | undefined {
-  if (destined.is === "service") return destined.port;
-  if (destined.is !== "endpoint") return undefined;
-  const cluster = view.snapshot.clusters[view.tables.clusterOfEndpoint(destined.endpoint) ?? -1];
+function portOf(view: MeshView, destination: ResolvedDestination): ServicePort | undefined {
+  if (destination.is === "service") return destination.port;
+  if (destination.is !== "endpoint") return undefined;
+  const cluster = view.snapshot.clusters[view.tables.clusterOfEndpoint(destination.endpoint) ?? -1];
   const service = cluster === undefined ? undefined : view.snapshot.services[cluster.service];
   return service?.ports.find((p) => p.port === cluster?.port && p.protocol !== "udp");
 }
 
 function serveOutboundHttp(
-  plane: Plane,
+  proxy: ProxyContext,
   client: ClientView,
   stream: Stream,
   original: OriginalDestination,
 ): void {
   const key = `${client.outboundPort} ${original.address} ${original.port}`;
-  const role = client.mesh.role(key, () => new OutboundRole(plane, client, original));
-  new HttpConnection(stream, role, plane.context);
+  const handler = client.mesh.requestHandler(
+    key,
+    () => new OutboundHandler(proxy, client, original),
+  );
+  new HttpConnection(stream, handler, proxy.context);
 }
 
 const NO_IDENTITY = new Uint8Array(0);
 
-class OutboundRole implements HttpRole {
-  readonly #plane: Plane;
+class OutboundHandler implements RequestHandler {
+  readonly #proxy: ProxyContext;
   readonly #original: OriginalDestination;
   #client: ClientView;
-  #destined: Destined;
+  #destination: ResolvedDestination;
   #routing: Routing;
   #families: OutboundFamilies | undefined;
   #takesGrpcWeb: boolean | undefined;
 
   readonly #isHttp2: boolean;
-  #http2: OutboundRole | undefined;
+  #http2: OutboundHandler | undefined;
 
-  constructor(plane: Plane, client: ClientView, original: OriginalDestination, isHttp2 = false) {
+  constructor(
+    proxy: ProxyContext,
+    client: ClientView,
+    original: OriginalDestination,
+    isHttp2 = false,
+  ) {
     this.#isHttp2 = isHttp2;
-    this.#plane = plane;
+    this.#proxy = proxy;
     this.#client = client;
     this.#original = original;
-    this.#destined = destinedFor(client.mesh, original, client);
+    this.#destination = resolveDestination(client.mesh, original, client);
     this.#routing = this.#newRouting();
   }
 
   #newRouting(): Routing {
-    return new Routing(this.#plane, this.#client, this.#destined, this.#original, this.#isHttp2);
+    return new Routing(this.#proxy, this.#client, this.#destination, this.#original, this.#isHttp2);
   }
 
-  get forHttp2(): HttpRole {
-    this.#http2 ??= new OutboundRole(this.#plane, this.#client, this.#original, true);
+  get forHttp2(): RequestHandler {
+    this.#http2 ??= new OutboundHandler(this.#proxy, this.#client, this.#original, true);
     return this.#http2;
   }
 
   decide(
     head: RequestHead,
-    held: Held | undefined,
+    pause: Pause | undefined,
     from: Stream,
-  ): ForwardPlan | LocalAnswer | Held {
-    this.renew();
-    if (held instanceof DelayedAnswer) return held.answer;
-    return lead(this.#routing, head, held, from);
+  ): ForwardPlan | LocalReply | Pause {
+    this.refresh();
+    if (pause instanceof DelayedReply) return pause.reply;
+    return route(this.#routing, head, pause, from);
   }
 
   fieldsFor(): Uint8Array {
@@ -132,17 +149,17 @@ class OutboundRole implements HttpRole {
   }
 
   get takesGrpcWeb(): boolean {
-    this.#takesGrpcWeb ??= portOf(this.#client.mesh, this.#destined)?.takesGrpcWeb === true;
+    this.#takesGrpcWeb ??= portOf(this.#client.mesh, this.#destination)?.takesGrpcWeb === true;
     return this.#takesGrpcWeb;
   }
 
   /** The app of this host that it called is no longer ready. A health check must reconnect to reach it again. */
-  get isOver(): boolean {
-    return this.#destined.is === "stranger" && entersDirectly(this.#client, this.#original);
+  get isObsolete(): boolean {
+    return this.#destination.is === "stranger" && entersDirectly(this.#client, this.#original);
   }
 
   /** Who may call whom is decided at the other end. */
-  mayStay(): boolean {
+  reauthorize(): boolean {
     return true;
   }
 
@@ -151,11 +168,11 @@ class OutboundRole implements HttpRole {
     return { client: { outboundPort, identity } };
   }
 
-  renew(): void {
-    const view = this.#plane.view;
+  refresh(): void {
+    const view = this.#proxy.view;
     if (view === undefined || view === this.#client.mesh) return;
     this.#client = view.clientOf(this.#client);
-    this.#destined = destinedFor(view, this.#original, this.#client);
+    this.#destination = resolveDestination(view, this.#original, this.#client);
     this.#routing = this.#newRouting();
     this.#families = undefined;
     this.#takesGrpcWeb = undefined;
@@ -166,8 +183,8 @@ class OutboundRole implements HttpRole {
   }
 
   familyOf(exchange: Exchange): RequestFamily {
-    this.#families ??= new OutboundFamilies(this.#plane, this.#client.party);
-    const asked = exchange.target ? undefined : serviceOf(this.#client.mesh, this.#destined);
-    return this.#families.of(exchange, asked);
+    this.#families ??= new OutboundFamilies(this.#proxy, this.#client.party);
+    const requested = exchange.target ? undefined : serviceOf(this.#client.mesh, this.#destination);
+    return this.#families.of(exchange, requested);
   }
 }

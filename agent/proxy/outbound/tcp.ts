@@ -7,21 +7,21 @@ import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-r
 import type { Destination, TcpRoute } from "../../policy/routing.ts";
 import type { ServicePort } from "../../policy/snapshot.ts";
 import {
-  type Carried,
-  type ConnectionLife,
-  carriedBy,
+  type ConnectionTimeouts,
   Relay,
   type RelayHooks,
-  type Restored,
+  type RelayStats,
+  type RestoredRelay,
+  relayStatsOf,
 } from "../connection/relay.ts";
-import type { FirstWord } from "../connection/server-first.ts";
-import type { Greets } from "../connection/upstream-preamble.ts";
+import type { OnFirstByte } from "../connection/server-first.ts";
+import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
 import { connectionRecord } from "../context/connection-record.ts";
-import { type Destined, endpointParty, endpointPlan } from "../context/destination.ts";
+import { endpointParty, endpointPlan, type ResolvedDestination } from "../context/destination.ts";
 import type { GatewayFacts } from "../context/gateway-listener.ts";
 import { type ClientView, clusterKeyOf } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
@@ -30,15 +30,15 @@ const ATTEMPTS_MAX = 3;
 /** For a neighbour's answer when the gossip pool gets none. */
 const LOST_TIMEOUT_MS = 200;
 
-interface Way {
+interface TcpPlan {
   readonly cluster: UpstreamCluster;
   readonly pinned: Target | undefined;
   readonly route: string;
 }
 
 /** What was learnt of a connection before it is carried. */
-interface Learnt {
-  readonly spoke?: FirstWord | undefined;
+interface ConnectionHints {
+  readonly onFirstByte?: OnFirstByte | undefined;
   /** Of its ClientHello. */
   readonly serverName?: string | undefined;
   /** Asked whenever policies have changed. Absent: who may call whom is decided at the other end. */
@@ -49,7 +49,7 @@ interface Learnt {
 export interface OutboundTcpFacts {
   readonly is: "outbound";
   readonly client: Pick<ClientView, "outboundPort" | "identity">;
-  readonly original: Wanted;
+  readonly original: TcpDestination;
   readonly cluster: { readonly name: string; readonly key: string };
   readonly endpoint: string | undefined;
   readonly route: string;
@@ -58,147 +58,150 @@ export interface OutboundTcpFacts {
 
 /** The connection stays with its endpoint, whatever the routes say by now. False: its cluster has no room. */
 export function restoreOutboundTcp(
-  plane: Plane,
+  proxy: ProxyContext,
   client: ClientView,
   facts: OutboundTcpFacts,
-  restored: Restored,
-  mayStay: Learnt["mayStay"],
+  restored: RestoredRelay,
+  mayStay: ConnectionHints["mayStay"],
 ): boolean {
-  const way = wayAgain(plane, client, facts);
-  if (!way.cluster.claimRestored()) return false;
-  const learnt = { mayStay, gateway: facts.gateway };
-  new OutboundTcp(plane, client, way, restored.down, facts.original, learnt).restore(restored);
+  const tcpPlan = restorePlan(proxy, client, facts);
+  if (!tcpPlan.cluster.claimRestored()) return false;
+  const hints = { mayStay, gateway: facts.gateway };
+  new OutboundTcp(proxy, client, tcpPlan, restored.down, facts.original, hints).restore(restored);
   return true;
 }
 
 export function recordLostOutboundTcp(
-  plane: Plane,
+  proxy: ProxyContext,
   client: ClientView,
   facts: OutboundTcpFacts,
-  { moved, down }: Omit<Restored, "up">,
+  { moved, down }: Omit<RestoredRelay, "up">,
 ): void {
-  const way = wayAgain(plane, client, facts);
-  new OutboundTcp(plane, client, way, down, facts.original, {}).recordLost(moved);
+  const tcpPlan = restorePlan(proxy, client, facts);
+  new OutboundTcp(proxy, client, tcpPlan, down, facts.original, {}).recordLost(moved);
 }
 
-function wayAgain(plane: Plane, client: ClientView, facts: OutboundTcpFacts): Way {
+function restorePlan(proxy: ProxyContext, client: ClientView, facts: OutboundTcpFacts): TcpPlan {
   const { clusters } = client.mesh.snapshot;
   const { name, key } = facts.cluster;
   client.mesh.tables.openCluster(name);
   const exact = clusters.findIndex((one) => one.name === name && clusterKeyOf(one) === key);
   const index = exact < 0 ? clusters.findIndex((one) => one.name === name) : exact;
-  const cluster = client.cluster(index) ?? plane.passThrough(client, facts.original);
+  const cluster = client.cluster(index) ?? proxy.passThrough(client, facts.original);
   const pinned = cluster.view.targets.find(({ endpoint }) => endpoint.id === facts.endpoint);
   return { cluster, pinned, route: facts.route };
 }
 
-export function carryOutboundTcp(
-  plane: Plane,
+export function relayOutboundTcp(
+  proxy: ProxyContext,
   client: ClientView,
-  destined: Destined,
+  destination: ResolvedDestination,
   stream: Stream,
   original: OriginalDestination,
-  learnt: Learnt = {},
+  hints: ConnectionHints = {},
 ): void {
-  const way = wayOf(plane, client, destined, { ...original, serverName: learnt.serverName });
-  carry(plane, client, way, stream, original, learnt);
+  const tcpPlan = planFor(proxy, client, destination, {
+    ...original,
+    serverName: hints.serverName,
+  });
+  startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
 /** By a route that was found otherwise; undefined: there is none for it. */
-export function carryRoutedTcp(
-  plane: Plane,
+export function relayRoutedTcp(
+  proxy: ProxyContext,
   client: ClientView,
   route: TcpRoute | undefined,
   stream: Stream,
   original: OriginalDestination,
-  learnt: Learnt,
+  hints: ConnectionHints,
 ): void {
-  const wanted = { ...original, serverName: learnt.serverName };
-  const way = route && wayBy(plane, client, route.name, route.destinations, wanted);
-  carry(plane, client, way, stream, original, learnt);
+  const wanted = { ...original, serverName: hints.serverName };
+  const tcpPlan = route && planForRoute(proxy, client, route.name, route.destinations, wanted);
+  startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
-function carry(
-  plane: Plane,
+function startRelay(
+  proxy: ProxyContext,
   client: ClientView,
-  way: Way | undefined,
+  tcpPlan: TcpPlan | undefined,
   stream: Stream,
   original: OriginalDestination,
-  learnt: Learnt,
+  hints: ConnectionHints,
 ): void {
-  const { serverName } = learnt;
+  const { serverName } = hints;
   const about = { destination: original, identity: client.identity, serverName };
-  if (way === undefined) {
-    plane.refuse(stream, "no_route", about);
+  if (tcpPlan === undefined) {
+    proxy.refuse(stream, "no_route", about);
     return;
   }
-  if (!way.cluster.claimConnection()) {
-    plane.refuse(stream, "overflow", about);
+  if (!tcpPlan.cluster.claimConnection()) {
+    proxy.refuse(stream, "overflow", about);
     return;
   }
-  new OutboundTcp(plane, client, way, stream, { ...original, serverName }, learnt).begin();
+  new OutboundTcp(proxy, client, tcpPlan, stream, { ...original, serverName }, hints).begin();
 }
 
 /** Where a connection was going, and whom it asked for. */
-interface Wanted extends OriginalDestination {
+interface TcpDestination extends OriginalDestination {
   readonly serverName: string | undefined;
 }
 
-function wayOf(
-  plane: Plane,
+function planFor(
+  proxy: ProxyContext,
   client: ClientView,
-  destined: Destined,
-  original: Wanted,
-): Way | undefined {
-  if (destined.is === "endpoint") {
-    const plan = endpointPlan(client, destined.endpoint, original.address);
+  destination: ResolvedDestination,
+  original: TcpDestination,
+): TcpPlan | undefined {
+  if (destination.is === "endpoint") {
+    const plan = endpointPlan(client, destination.endpoint, original.address);
     return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned, route: plan.name };
   }
-  if (destined.is === "listener") return undefined; // nothing says which service is meant
-  if (destined.is === "stranger") {
+  if (destination.is === "listener") return undefined; // nothing says which service is meant
+  if (destination.is === "stranger") {
     if (client.outboundPolicy === "registry_only") return undefined;
-    const cluster = plane.passThrough(client, original);
+    const cluster = proxy.passThrough(client, original);
     return { cluster, pinned: cluster.target(0), route: "passthrough" };
   }
-  const route = routeOf(client, destined.port, original);
+  const route = routeOf(client, destination.port, original);
   if (route === "none") return undefined;
   // An HTTP port has no TCP routes: what is not HTTP on it goes to the service as a whole, as in Istio.
   if (route === undefined) {
-    const cluster = client.mesh.tables.clusterFor(client.workload, destined.port);
-    return wayTo(plane, client, "default", cluster, original);
+    const cluster = client.mesh.tables.clusterFor(client.workload, destination.port);
+    return planForCluster(proxy, client, "default", cluster, original);
   }
-  return wayBy(plane, client, route.name, route.destinations, original);
+  return planForRoute(proxy, client, route.name, route.destinations, original);
 }
 
-const wayBy = (
-  plane: Plane,
+const planForRoute = (
+  proxy: ProxyContext,
   client: ClientView,
   name: string,
   destinations: readonly Destination[],
-  original: Wanted,
-): Way | undefined =>
-  wayTo(
-    plane,
+  original: TcpDestination,
+): TcpPlan | undefined =>
+  planForCluster(
+    proxy,
     client,
     name,
-    pickDestination(destinations, plane.deps.random.unit())?.cluster,
+    pickDestination(destinations, proxy.deps.random.unit())?.cluster,
     original,
   );
 
-function wayTo(
-  plane: Plane,
+function planForCluster(
+  proxy: ProxyContext,
   client: ClientView,
   name: string,
   index: number | undefined,
-  original: Wanted,
-): Way | undefined {
+  original: TcpDestination,
+): TcpPlan | undefined {
   const known = client.mesh.snapshot.clusters[index ?? -1];
   if (index === undefined || known === undefined) return undefined;
   if (!goesToOriginal(known, original)) {
     const cluster = client.clusterFor(index, original.serverName);
     return cluster && { cluster, pinned: undefined, route: name };
   }
-  const cluster = plane.toOriginal(client, known, original);
+  const cluster = proxy.toOriginal(client, known, original);
   return cluster && { cluster, pinned: cluster.target(0), route: name };
 }
 
@@ -206,7 +209,7 @@ function wayTo(
 function routeOf(
   { mesh, workload }: ClientView,
   port: ServicePort,
-  { address, serverName }: Wanted,
+  { address, serverName }: TcpDestination,
 ): TcpRoute | "none" | undefined {
   const named = mesh.tables.tlsRoutesFor(workload, port);
   return named.length > 0
@@ -215,17 +218,17 @@ function routeOf(
 }
 
 class OutboundTcp implements RelayHooks {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #client: ClientView;
-  readonly #way: Way;
+  readonly #tcpPlan: TcpPlan;
   readonly #stream: Stream;
-  readonly #original: Wanted;
+  readonly #original: TcpDestination;
   #startMs: number;
   readonly #tried: number[] = [];
   #target: Target | undefined;
   #family: ConnectionFamily | undefined;
   #relay: Relay | undefined;
-  readonly spoke: FirstWord | undefined;
+  readonly onFirstByte: OnFirstByte | undefined;
   /** For an endpoint's name. */
   #stopWaiting: (() => void) | undefined;
 
@@ -233,37 +236,37 @@ class OutboundTcp implements RelayHooks {
   readonly #gateway: GatewayFacts | undefined;
 
   constructor(
-    plane: Plane,
+    proxy: ProxyContext,
     client: ClientView,
-    way: Way,
+    tcpPlan: TcpPlan,
     stream: Stream,
-    original: Wanted,
-    { spoke, mayStay, gateway }: Learnt,
+    original: TcpDestination,
+    { onFirstByte, mayStay, gateway }: ConnectionHints,
   ) {
-    this.spoke = spoke;
+    this.onFirstByte = onFirstByte;
     this.#mayStay = mayStay;
     this.#gateway = gateway;
-    this.#plane = plane;
+    this.#proxy = proxy;
     this.#client = client;
-    this.#way = way;
+    this.#tcpPlan = tcpPlan;
     this.#stream = stream;
     this.#original = original;
-    this.#startMs = plane.context.nowMs();
+    this.#startMs = proxy.context.nowMs();
   }
 
   begin(): void {
-    const { cluster } = this.#way;
+    const { cluster } = this.#tcpPlan;
     const first = this.#nextTarget();
     if (first === undefined && !cluster.isAwaitingNames) {
-      this.#way.cluster.releaseConnection();
-      this.#plane.refuse(this.#stream, "no_healthy_upstream", {
+      this.#tcpPlan.cluster.releaseConnection();
+      this.#proxy.refuse(this.#stream, "no_healthy_upstream", {
         destination: this.#original,
         identity: this.#client.identity,
         serverName: this.#original.serverName,
       });
       return;
     }
-    this.#relay = new Relay(this.#stream, this.#plane.context, this);
+    this.#relay = new Relay(this.#stream, this.#proxy.context, this);
     const { connectTimeoutMs } = cluster.view.limits;
     // It may be there after all, but its callers have others to go to.
     const timeoutMs = this.isLost()
@@ -273,91 +276,91 @@ class OutboundTcp implements RelayHooks {
     else this.#awaitNames(this.#relay);
   }
 
-  restore(restored: Restored): void {
+  restore(restored: RestoredRelay): void {
     this.#startMs -= restored.moved.ageMs;
-    this.#target = this.#way.pinned;
+    this.#target = this.#tcpPlan.pinned;
     this.#family = this.#familyOf(this.#target);
-    this.#relay = new Relay(this.#stream, this.#plane.context, this);
+    this.#relay = new Relay(this.#stream, this.#proxy.context, this);
     this.#relay.restore(restored);
   }
 
-  recordLost(moved: Restored["moved"]): void {
+  recordLost(moved: RestoredRelay["moved"]): void {
     this.#startMs -= moved.ageMs;
-    this.#target = this.#way.pinned;
-    this.#record(carriedBy(moved));
+    this.#target = this.#tcpPlan.pinned;
+    this.#record(relayStatsOf(moved));
   }
 
   get limitSlot(): number | undefined {
-    return this.#way.cluster.view.slots?.connections;
+    return this.#tcpPlan.cluster.view.slots?.connections;
   }
 
   facts(): OutboundTcpFacts {
     const { outboundPort, identity } = this.#client;
-    const { view } = this.#way.cluster;
+    const { view } = this.#tcpPlan.cluster;
     return {
       is: "outbound",
       client: { outboundPort, identity },
       original: this.#original,
       cluster: { name: view.name, key: clusterKeyOf(view) },
       endpoint: this.#target?.endpoint.id,
-      route: this.#way.route,
+      route: this.#tcpPlan.route,
       gateway: this.#gateway,
     };
   }
 
-  mayStay(): boolean {
+  reauthorize(): boolean {
     return this.#mayStay?.() ?? true;
   }
-  get greets(): Greets | undefined {
+  get preamble(): PreambleBytes | undefined {
     const { peerAddress: address, peerPort: port } = this.#stream;
-    return this.#way.cluster.view.greetings?.forTcp({ address, port }, this.#original);
+    return this.#tcpPlan.cluster.view.greetings?.forTcp({ address, port }, this.#original);
   }
-  get life(): ConnectionLife {
-    return this.#way.cluster.view.limits;
+  get timeouts(): ConnectionTimeouts {
+    return this.#tcpPlan.cluster.view.limits;
   }
   connected(): void {
     this.#report("success");
-    this.#family?.moved(this.#relay?.receivedBytes ?? 0, 0);
+    this.#family?.addBytes(this.#relay?.receivedBytes ?? 0, 0);
   }
-  moved(received: number, sent: number): void {
-    this.#family?.moved(received, sent);
+  onBytes(received: number, sent: number): void {
+    this.#family?.addBytes(received, sent);
   }
   connectFailed(): DialTarget | undefined {
-    const { log } = this.#plane.deps;
+    const { log } = this.#proxy.deps;
     if (log.isDebug)
       log.debug("cannot connect to an endpoint", {
-        cluster: this.#way.cluster.view.name,
+        cluster: this.#tcpPlan.cluster.view.name,
         endpoint: this.#target?.endpoint.id,
         attempt: this.#tried.length,
       });
     this.#report("no_answer");
     return this.#tried.length < ATTEMPTS_MAX ? this.#nextTarget() : undefined;
   }
-  isHopeless(): boolean {
-    return this.#target !== undefined && this.#way.cluster.isHopeless(this.#target);
+  isTargetDown(): boolean {
+    return this.#target !== undefined && this.#tcpPlan.cluster.shouldFailOver(this.#target);
   }
   isLost(): boolean {
-    return this.#target !== undefined && this.#way.cluster.hasLost(this.#target);
+    return this.#target !== undefined && this.#tcpPlan.cluster.hasLost(this.#target);
   }
 
   /** Nothing is known of its endpoints' names yet: the answer is waited for as long as a dial would be. What the client says is kept. */
   #awaitNames(relay: Relay): void {
-    const { cluster } = this.#way;
+    const { cluster } = this.#tcpPlan;
     const { connectTimeoutMs } = cluster.view.limits;
-    const give = (flags: string): void => {
+    const failWith = (flags: string): void => {
       relay.flags = flags;
       relay.cut();
     };
-    const deadline = this.#plane.context.deadline(() => {
+    const deadline = this.#proxy.context.deadline(() => {
       cluster.leave(waiter);
-      give("UH");
+      failWith("UH");
     });
     const waiter: Waiter = {
-      onTurn: () => {
+      onAvailable: () => {
         const target = this.#nextTarget();
         if (target === undefined && cluster.isAwaitingNames && cluster.wait(waiter)) return;
         deadline.cancel();
-        if (target === undefined) give("UH");
+        if (target === undefined) failWith("UH");
         else relay.dial(target, connectTimeoutMs);
       },
     };
@@ -365,15 +368,15 @@ class OutboundTcp implements RelayHooks {
       deadline.cancel();
       cluster.leave(waiter);
     };
-    deadline.set(this.#plane.context.nowMs() + connectTimeoutMs);
+    deadline.set(this.#proxy.context.nowMs() + connectTimeoutMs);
     if (!cluster.wait(waiter)) {
       deadline.cancel();
-      give("UO");
+      failWith("UO");
     }
   }
 
   #nextTarget(): DialTarget | undefined {
-    const { cluster, pinned } = this.#way;
+    const { cluster, pinned } = this.#tcpPlan;
     if (pinned !== undefined && this.#tried.length > 0) return undefined;
     const hash = cluster.view.hashKey?.ofSource(this.#stream.peerAddress);
     const position = pinned === undefined ? cluster.pick(this.#tried, hash) : -1;
@@ -386,7 +389,7 @@ class OutboundTcp implements RelayHooks {
 
   #report(verdict: "success" | "no_answer"): void {
     if (this.#target === undefined) return;
-    this.#way.cluster.report(this.#target, verdict);
+    this.#tcpPlan.cluster.report(this.#target, verdict);
     if (verdict !== "success") return;
     this.#family = this.#familyOf(this.#target);
     this.#family.opened();
@@ -400,11 +403,11 @@ class OutboundTcp implements RelayHooks {
   }
 
   #newFamily(target: Target | undefined): ConnectionFamily {
-    return new ConnectionFamily(this.#plane.deps.metrics, {
+    return new ConnectionFamily(this.#proxy.deps.metrics, {
       reporter: "source",
       source: this.#client.party,
       destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
-      service: this.#way.cluster.view.service ?? {
+      service: this.#tcpPlan.cluster.view.service ?? {
         host: "unknown",
         name: "PassthroughCluster",
         namespace: "unknown",
@@ -415,22 +418,22 @@ class OutboundTcp implements RelayHooks {
 
   ended(relay: Relay): void {
     this.#stopWaiting?.();
-    this.#way.cluster.releaseConnection();
+    this.#tcpPlan.cluster.releaseConnection();
     if (!relay.hasMoved) this.#record(relay); // a moved one is counted and logged where it ends
   }
 
-  #record(relay: Carried): void {
+  #record(relay: RelayStats): void {
     this.#family ??= this.#familyOf(this.#target); // never connected, so nothing moved
     this.#family.closed(relay.flags);
-    const { accessLog, clock } = this.#plane.deps;
+    const { accessLog, clock } = this.#proxy.deps;
     if (!accessLog.wantsEnd(relay.flags)) return;
     const { address, port } = this.#original;
     const record = connectionRecord(relay, {
       startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
       durationMs: clock.nowMs() - this.#startMs,
       upstreamHost: this.#target?.endpoint.id,
-      upstreamCluster: this.#way.cluster.view.name,
-      route: this.#way.route,
+      upstreamCluster: this.#tcpPlan.cluster.view.name,
+      route: this.#tcpPlan.route,
       details: undefined,
       downstreamAddress: `${this.#stream.peerAddress}:${this.#stream.peerPort}`,
       downstreamIdentity: this.#client.identity,

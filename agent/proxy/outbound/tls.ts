@@ -1,59 +1,78 @@
 // TLS of local processes, carried as it comes: the ClientHello's server name chooses the route, and for what is dialled by an address
 // that the mesh does not know, the service. https://istio.io/latest/docs/reference/config/networking/virtual-service/#TLSRoute
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import { type Heard, hearServerName } from "../connection/server-name.ts";
-import { type Destined, destinedFor, namedWithin } from "../context/destination.ts";
+import { readServerName, type SniResult } from "../connection/server-name.ts";
+import {
+  type ResolvedDestination,
+  refineWildcard,
+  resolveDestination,
+} from "../context/destination.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import { carryOutboundTcp } from "./tcp.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import { relayOutboundTcp } from "./tcp.ts";
 
 /** Is it worth a look at the ClientHello? Of what was dialled by an endpoint's address it would change nothing. */
-export function isTls(view: MeshView, destined: Destined, { port }: OriginalDestination): boolean {
-  if (destined.is === "service") return destined.port.isTls === true;
-  return destined.is === "stranger" && view.isTlsPort(port);
+export function isTls(
+  view: MeshView,
+  destination: ResolvedDestination,
+  { port }: OriginalDestination,
+): boolean {
+  if (destination.is === "service") return destination.port.isTls === true;
+  return destination.is === "stranger" && view.isTlsPort(port);
 }
 
-export function carryOutboundTls(
-  plane: Plane,
+export function relayOutboundTls(
+  proxy: ProxyContext,
   client: ClientView,
-  destined: Destined,
+  destination: ResolvedDestination,
   stream: Stream,
   original: OriginalDestination,
 ): void {
-  const place = `to ${original.address} ${original.port}`;
-  const isNeeded = hangsOnName(client, destined);
-  hearServerName(stream, plane.context, { place, isNeeded }, (heard, spoke) => {
-    const { view = client.mesh } = plane; // a swap may have come meanwhile
+  const destinationKey = `to ${original.address} ${original.port}`;
+  const isNeeded = needsSni(client, destination);
+  readServerName(stream, proxy.context, { destinationKey, isNeeded }, (sni, onFirstByte) => {
+    const { view = client.mesh } = proxy; // a swap may have come meanwhile
     const now = view === client.mesh ? client : view.clientOf(client);
-    const meant = meantBy(now, heard, original);
-    const serverName = heard.is === "hello" ? heard.serverName : undefined;
-    if (heard.is === "hello" || !hangsOnName(now, meant))
-      carryOutboundTcp(plane, now, meant, stream, original, { spoke, serverName });
+    const resolved = resolveWithSni(now, sni, original);
+    const serverName = sni.is === "hello" ? sni.serverName : undefined;
+    if (sni.is === "hello" || !needsSni(now, resolved))
+      relayOutboundTcp(proxy, now, resolved, stream, original, { onFirstByte, serverName });
     else {
-      const service = meant.is === "service" ? meant.service.host : undefined;
-      plane.refuse(stream, heard.is, { destination: original, identity: now.identity, service });
+      const service = resolved.is === "service" ? resolved.service.host : undefined;
+      proxy.refuse(stream, sni.is, { destination: original, identity: now.identity, service });
     }
   });
 }
 
 /** There is no way for a connection whose name is not known. */
-function hangsOnName({ mesh, workload, outboundPolicy }: ClientView, destined: Destined): boolean {
-  if (destined.is === "stranger") return outboundPolicy === "registry_only";
-  return destined.is === "service" && mesh.tables.tlsRoutesFor(workload, destined.port).length > 0;
+function needsSni(
+  { mesh, workload, outboundPolicy }: ClientView,
+  destination: ResolvedDestination,
+): boolean {
+  if (destination.is === "stranger") return outboundPolicy === "registry_only";
+  return (
+    destination.is === "service" && mesh.tables.tlsRoutesFor(workload, destination.port).length > 0
+  );
 }
 
 /** What was dialled, if the mesh knows it; else what the client asks for by name, if it knows that. */
-function meantBy(client: ClientView, heard: Heard, original: OriginalDestination): Destined {
+function resolveWithSni(
+  client: ClientView,
+  sni: SniResult,
+  original: OriginalDestination,
+): ResolvedDestination {
   const { mesh: view } = client;
-  const destined = destinedFor(view, original, client);
-  const serverName = heard.is === "hello" ? heard.serverName : undefined;
-  if (serverName === undefined) return destined;
-  if (destined.is === "service")
-    return namedWithin(view, destined, "serviceByServerName", serverName);
-  if (destined.is !== "stranger") return destined;
+  const destination = resolveDestination(view, original, client);
+  const serverName = sni.is === "hello" ? sni.serverName : undefined;
+  if (serverName === undefined) return destination;
+  if (destination.is === "service")
+    return refineWildcard(view, destination, "serviceByServerName", serverName);
+  if (destination.is !== "stranger") return destination;
   const at = view.tables.serviceByServerName(serverName, original.port);
-  if (at !== undefined && client.isBlindTo(at)) return destined;
+  if (at !== undefined && client.isHidden(at)) return destination;
   const service = at && view.snapshot.services[at.service];
   const port = at && service?.ports[at.portIndex];
-  return service === undefined || port === undefined ? destined : { is: "service", service, port };
+  return service === undefined || port === undefined
+    ? destination
+    : { is: "service", service, port };
 }

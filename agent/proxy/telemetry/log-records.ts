@@ -2,7 +2,7 @@
 import type { LoggedCall } from "../../base/format/logged-call.ts";
 import type { OpenLogExport } from "../../observe/logs/access-outputs.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 
@@ -10,18 +10,18 @@ import type { OtlpQueue } from "./otlp-queue.ts";
 const [TIME, SEVERITY, BODY, ATTRIBUTES, TRACE_ID, OBSERVED_TIME] = [1, 2, 5, 6, 9, 11];
 const [INFO, WARN] = [9, 13];
 
-export function logExports(plane: Plane, exporter: OtlpExporter): OpenLogExport {
+export function logExports(proxy: ProxyContext, exporter: OtlpExporter): OpenLogExport {
   const writer = new OtlpWriter();
   return ({ collector, logName }, render, owner) => {
     let queue: OtlpQueue | undefined;
     return (call, line) => {
-      const client = queue === undefined ? plane.view?.clientOf(owner) : undefined;
+      const client = queue === undefined ? proxy.view?.clientOf(owner) : undefined;
       if (client !== undefined) {
         const resource = { ...resourceOf(client), log_name: logName };
         queue = exporter.queue({ collector, signal: "logs", client, resource });
       }
       const [body, labels] = [render.body(call, line), render.attributes?.(call, line)];
-      queue?.add(writeRecord(writer, call, { body, labels, wallMs: plane.deps.clock.wallMs() }));
+      queue?.add(writeRecord(writer, call, { body, labels, wallMs: proxy.deps.clock.wallMs() }));
     };
   };
 }

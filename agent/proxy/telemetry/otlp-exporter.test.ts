@@ -9,7 +9,7 @@ import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import { QUEUE_BYTES_MAX } from "./otlp-queue.ts";
 
 const ONLY_CLIENT = sampling(100, ", match: { mode: CLIENT }");
-const answer = (status: number, fields = "", body = ""): string =>
+const response = (status: number, fields = "", body = ""): string =>
   `HTTP/1.1 ${status} X\r\n${fields}content-length: ${body.length}\r\n\r\n${body}`;
 const sent = ({ client }: TracedMesh): number => client.count("ironmesh_otlp_sent_total");
 const dropped = ({ client }: TracedMesh, reason: string): number =>
@@ -17,14 +17,14 @@ const dropped = ({ client }: TracedMesh, reason: string): number =>
 
 test("a batch is sent again with growing pauses, also across snapshots, and arrives in the end", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
-  mesh.receiverAnswers = answer(503);
+  mesh.receiverResponse = response(503);
   for (let i = 0; i < 20; i++) {
     mesh.apply(providerDocuments() + ONLY_CLIENT);
-    mesh.ask();
+    mesh.request();
   }
   expect(mesh.exportedAtMs.length).toBeWithin(4, 8);
   expect(mesh.client.warnings).toMatchObject([{ text: "OTLP export failed: HTTP status 503" }]);
-  mesh.receiverAnswers = OK;
+  mesh.receiverResponse = OK;
   mesh.clock.pass(35_000);
   expect(sent(mesh)).toBe(20);
   expect(new Set(mesh.spans.map(({ spanId }) => spanId)).size).toBe(20);
@@ -33,26 +33,26 @@ test("a batch is sent again with growing pauses, also across snapshots, and arri
 
 test("Retry-After is obeyed", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
-  mesh.receiverAnswers = answer(429, "retry-after: 20\r\n");
-  mesh.ask([], { waitMs: 25_000 });
+  mesh.receiverResponse = response(429, "retry-after: 20\r\n");
+  mesh.request([], { waitMs: 25_000 });
   const [first = 0, second = 0] = mesh.exportedAtMs;
   expect(second - first).toBeWithin(20_000, 22_000);
 });
 
 test("a refused batch and a partial success are counted, and not sent again", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
-  mesh.receiverAnswers = answer(400);
-  mesh.ask([], { times: 2, waitMs: 5_000 });
-  mesh.receiverAnswers = answer(200, "", '{"partialSuccess":{"rejectedSpans":"1"}}');
-  mesh.ask([], { times: 3, waitMs: 5_000 });
+  mesh.receiverResponse = response(400);
+  mesh.request([], { times: 2, waitMs: 5_000 });
+  mesh.receiverResponse = response(200, "", '{"partialSuccess":{"rejectedSpans":"1"}}');
+  mesh.request([], { times: 3, waitMs: 5_000 });
   expect([dropped(mesh, "refused"), dropped(mesh, "rejected"), sent(mesh)]).toEqual([2, 1, 2]);
   expect(mesh.exportedAtMs).toHaveLength(2);
 });
 
 test("with a silent collector requests go on, memory is bounded, and each span is counted", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
-  mesh.receiverAnswers = undefined;
-  mesh.ask();
+  mesh.receiverResponse = undefined;
+  mesh.request();
   const client = mesh.client.plane.view?.client(0);
   const collector = client?.telemetry?.tracing?.client?.collector;
   if (client === undefined || collector === undefined) throw new Error("the client is traced");
@@ -61,7 +61,7 @@ test("with a silent collector requests go on, memory is bounded, and each span i
   span.text(5, "x".repeat(QUEUE_BYTES_MAX / 64 - 100));
   for (let i = 0; i < 100; i++) queue?.add(span.written);
   expect(dropped(mesh, "queue_full")).toBe(36);
-  mesh.ask();
+  mesh.request();
   expect(mesh.heads).toHaveLength(2);
   mesh.apply("");
   mesh.clock.pass(700_000);
@@ -70,15 +70,15 @@ test("with a silent collector requests go on, memory is bounded, and each span i
 });
 
 test("a thread that ends sends its spans at once, and waits a second at most", () => {
-  for (const [answers, counts] of [
+  for (const [reply, counts] of [
     [OK, [1, 0]],
     [undefined, [0, 1]],
   ] as const) {
     const mesh = new TracedMesh(ONLY_CLIENT);
-    mesh.receiverAnswers = answers;
-    mesh.ask([], { waitMs: 100 });
+    mesh.receiverResponse = reply;
+    mesh.request([], { waitMs: 100 });
     expect(mesh.exporters[0]?.finish()).toBe(false);
-    mesh.clock.pass(answers === undefined ? 1_100 : 100);
+    mesh.clock.pass(reply === undefined ? 1_100 : 100);
     expect([mesh.exporters[0]?.finish(), mesh.exporters[0]?.openCalls]).toEqual([true, 0]);
     expect([sent(mesh), dropped(mesh, "shutdown")]).toEqual([...counts]);
   }
@@ -86,7 +86,7 @@ test("a thread that ends sends its spans at once, and waits a second at most", (
 
 test("exports to a traced workload make no spans, so an idle mesh falls silent", () => {
   const mesh = new TracedMesh(sampling(100), providerDocuments("", "server.default.mesh"));
-  mesh.ask([], { waitMs: 20_000 });
+  mesh.request([], { waitMs: 20_000 });
   expect(sent(mesh)).toBe(1);
   const exports = mesh.heads.filter((head) => head.includes("POST /v1/traces"));
   expect(exports).toHaveLength(2);
@@ -104,10 +104,10 @@ spec: { egress: [{ hosts: ["default/server.default.mesh"] }] }
     .replace("STATIC", "DNS")
     .replace(/ *endpoints:.*\n/, "");
   const mesh = new TracedMesh(ONLY_CLIENT + sidecar, provider);
-  mesh.ask();
+  mesh.request();
   expect(mesh.client.usedNames).toEqual(["otel.example"]);
-  mesh.client.plane.hearNames([
-    { name: "otel.example", places: ["192.0.2.9"], first: "192.0.2.9" },
+  mesh.client.plane.onNamesResolved([
+    { name: "otel.example", positions: ["192.0.2.9"], first: "192.0.2.9" },
   ]);
   mesh.clock.pass(5_000);
   expect([sent(mesh), mesh.problems]).toEqual([1, []]);

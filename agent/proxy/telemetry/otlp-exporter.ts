@@ -1,6 +1,6 @@
 // A data thread's exports by OTLP, for all three signals. provider-calls.ts says which resources apply to the calls.
 import type { Timer } from "../../base/clock.ts";
-import { EDIT_ROOM } from "../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { Collector } from "../../policy/telemetry.ts";
 import {
   type ExportOutcome,
@@ -10,17 +10,17 @@ import {
 import type { Signal } from "../../protocol/otlp/otlp-json.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import type { ClientView } from "../context/mesh-view.ts";
-import { wayToProvider } from "../context/provider-calls.ts";
-import type { Plane } from "../context/proxy-context.ts";
-import { OutsideCall } from "../filters/ext-authz/call.ts";
+import { connectorToProvider } from "../context/provider-calls.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import { ProviderCall } from "../filters/ext-authz/call.ts";
 import { OtlpQueue } from "./otlp-queue.ts";
 
 /** Of all queues of a thread. */
-const HELD_BYTES_MAX = 8_388_608;
+const QUEUED_BYTES_MAX = 8_388_608;
 /** A thread that ends waits this long for its collectors. */
 const FINISH_MS = 1_000;
 /** Beyond these, idle queues of earlier snapshots are forgotten. */
-const QUEUES_KEPT = 512;
+const QUEUES_MAX = 512;
 
 export interface Export {
   readonly collector: Collector;
@@ -32,17 +32,17 @@ export interface Export {
 }
 
 export class OtlpExporter {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #queues = new Map<string, OtlpQueue>();
   /** With those that were forgotten and are used again. */
   readonly #used = new Set<OtlpQueue>();
   readonly #request = new OtlpWriter();
-  readonly #calls = new Set<OutsideCall>();
-  #heldBytes = 0;
+  readonly #calls = new Set<ProviderCall>();
+  #queuedBytes = 0;
   #isFinishing = false;
 
-  constructor(plane: Plane) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext) {
+    this.#proxy = proxy;
   }
 
   /** Connections of the data plane that are export calls. */
@@ -54,7 +54,7 @@ export class OtlpExporter {
   queue({ client: { outboundPort, identity }, ...rest }: Export): OtlpQueue {
     const target = { ...rest, client: { outboundPort, identity } };
     const key = JSON.stringify(target);
-    if (this.#queues.size >= QUEUES_KEPT)
+    if (this.#queues.size >= QUEUES_MAX)
       for (const [old, queue] of this.#queues) if (queue.isIdle) this.#queues.delete(old);
     const queue = this.#queues.get(key) ?? this.#newQueue(target);
     this.#queues.set(key, queue);
@@ -64,7 +64,7 @@ export class OtlpExporter {
   #newQueue(target: Export): OtlpQueue {
     const labels = { provider: target.collector.name, signal: target.signal };
     const queue: OtlpQueue = new OtlpQueue(labels, {
-      ...this.#plane.deps,
+      ...this.#proxy.deps,
       after: (afterMs, task) => {
         for (const one of this.#used) if (one.isIdle) this.#used.delete(one);
         this.#used.add(queue);
@@ -72,8 +72,8 @@ export class OtlpExporter {
       },
       send: (items, done) => this.#send(target, items, done),
       claim: (bytes) => {
-        if (this.#heldBytes + bytes > HELD_BYTES_MAX) return false;
-        this.#heldBytes += bytes;
+        if (this.#queuedBytes + bytes > QUEUED_BYTES_MAX) return false;
+        this.#queuedBytes += bytes;
         return true;
       },
     });
@@ -81,7 +81,7 @@ export class OtlpExporter {
   }
 
   #after(afterMs: number, task: () => void): Timer {
-    const { wheel, http2 } = this.#plane.deps;
+    const { wheel, http2 } = this.#proxy.deps;
     if (afterMs > 0) return wheel.after(afterMs, task);
     let isWanted = true;
     http2.soon(() => isWanted && task());
@@ -94,7 +94,7 @@ export class OtlpExporter {
 
   /** For a thread that has served its last request. Call it until it is true: all is sent or counted as lost. */
   finish(): boolean {
-    if (this.#heldBytes === 0) return true;
+    if (this.#queuedBytes === 0) return true;
     if (this.#isFinishing) return false;
     this.#isFinishing = true;
     for (const queue of [...this.#used]) queue.finish();
@@ -107,10 +107,12 @@ export class OtlpExporter {
 
   #send(target: Export, items: Uint8Array, done: (outcome: ExportOutcome) => void): Timer {
     const { collector, signal } = target;
-    const { context, deps } = this.#plane;
+    const { context, deps } = this.#proxy;
     const fail = (reason: string): void => done({ is: "retry", reason, afterMs: 0 });
-    const client = this.#plane.view?.clientOf(target.client);
-    const serve = client ? wayToProvider(this.#plane, client, collector) : "no configuration yet";
+    const client = this.#proxy.view?.clientOf(target.client);
+    const serve = client
+      ? connectorToProvider(this.#proxy, client, collector)
+      : "no configuration yet";
     if (typeof serve === "string") return this.#after(0, () => fail(serve));
     const cancel = (): void => {
       this.#calls.delete(call);
@@ -122,14 +124,14 @@ export class OtlpExporter {
       fail(`no response within ${collector.timeoutMs} ms`);
     });
     const soon = (task: () => void): void => deps.http2.soon(task);
-    const call: OutsideCall = new OutsideCall({ soon }, (bytes) => {
+    const call: ProviderCall = new ProviderCall({ soon }, (bytes) => {
       if (!this.#calls.has(call)) return;
       cancel();
       done(readExportOutcome(collector.form, context.responseHead, bytes, deps.clock.wallMs()));
     });
     this.#calls.add(call);
     const bytes = writeExportCall(collector, signal, this.#envelope(target, items));
-    call.send(serve, bytes, 0, bytes.length - EDIT_ROOM);
+    call.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
     return { cancel };
   }
 

@@ -50,7 +50,7 @@ export class OtlpQueue {
   readonly #open = new OtlpWriter();
   #openCount = 0;
   readonly #sealed: Batch[] = [];
-  #heldBytes = 0;
+  #queuedBytes = 0;
   #state: "idle" | "gathering" | "sending" | "backing_off" = "idle";
   /** The timer or the call of that state. */
   #pending: Timer | undefined;
@@ -75,12 +75,12 @@ export class OtlpQueue {
     const before = open.length;
     open.message(ITEMS_FIELD, item, length);
     const size = open.length - before;
-    if (this.#heldBytes + size > QUEUE_BYTES_MAX || !this.#deps.claim(size)) {
+    if (this.#queuedBytes + size > QUEUE_BYTES_MAX || !this.#deps.claim(size)) {
       open.length = before;
       this.#lose("queue_full", count);
       return;
     }
-    this.#heldBytes += size;
+    this.#queuedBytes += size;
     this.#openCount += count;
     if (this.#state === "idle") this.#wait("gathering", GATHER_MS);
     if (open.length < BATCH_BYTES) return;
@@ -113,7 +113,7 @@ export class OtlpQueue {
   /** Removes the oldest batch and returns its count. */
   #shift(): number {
     const { items = [], count = 0 } = this.#sealed.shift() ?? {};
-    this.#heldBytes -= items.length;
+    this.#queuedBytes -= items.length;
     this.#deps.claim(-items.length);
     return count;
   }
@@ -156,7 +156,7 @@ export class OtlpQueue {
     this.#isFailing = false;
   }
 
-  #retry(reason: string, askedMs: number): void {
+  #retry(reason: string, retryAfterMs: number): void {
     this.#isFailing = true;
     this.#warn(`OTLP export failed: ${reason}`);
     if (this.#isFinishing) {
@@ -165,7 +165,7 @@ export class OtlpQueue {
     }
     const oldestMs = this.#deps.clock.nowMs() - RETRY_FOR_MS;
     while ((this.#sealed[0]?.sealedMs ?? oldestMs) < oldestMs) this.#lose("expired", this.#shift());
-    this.#wait("backing_off", Math.min(askedMs, RETRY_FOR_MS) + this.#backoff.nextMs());
+    this.#wait("backing_off", Math.min(retryAfterMs, RETRY_FOR_MS) + this.#backoff.nextMs());
   }
 
   #lose(reason: Loss, count: number, why: string = reason): void {

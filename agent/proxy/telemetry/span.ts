@@ -124,7 +124,7 @@ export class Span implements RequestTrace {
 
   end(request: TracedRequest, downstream: Stream): void {
     const writer = this.#writer;
-    const { tries, grpc } = request;
+    const { attempts, grpc } = request;
     const { rule, queue } = this.#source;
     // A response ends before its last write: the caller may end its own span before this thread runs again.
     const isWhole = this.#respondedMs > 0 && !isCut(request);
@@ -133,7 +133,7 @@ export class Span implements RequestTrace {
     writer.time(END, Math.max(endMs, this.#startMs));
     this.#appendShared(request, downstream.mesh?.identity);
     if (grpc.label) this.#tag("rpc.grpc.status_code", Number(grpc.label));
-    if (tries.attempts > 1) this.#tag("http.request.resend_count", tries.attempts - 1);
+    if (attempts.attempts > 1) this.#tag("http.request.resend_count", attempts.attempts - 1);
     this.#tag("client.address", downstream.peerAddress);
     this.#tag("ironmesh.decision_id", request.decision);
     const error = errorOf(request, rule.side);

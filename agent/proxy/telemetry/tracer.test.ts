@@ -22,7 +22,7 @@ spec: { hosts: [server], http: [${list}] }
 test("an app's sampled trace is continued at 0 %, through one span of each agent", () => {
   const mesh = new TracedMesh(sampling(0));
   const state = ["tracestate: a=1", "tracestate: b@c=2"];
-  const head = mesh.ask([parent("01"), ...state], { target: "/a?token=secret" });
+  const head = mesh.request([parent("01"), ...state], { target: "/a?token=secret" });
   expect(JSON.stringify(mesh.spans)).not.toContain("secret");
   const { client, server } = mesh.take();
   expect(client).toMatchObject({
@@ -41,22 +41,22 @@ test("an app's sampled trace is continued at 0 %, through one span of each agent
   const times = [client, server].map((span) => BigInt(span?.startTimeUnixNano ?? 0));
   times.push(...[server, client].map((span) => BigInt(span?.endTimeUnixNano ?? 0)));
   expect(times.slice(1).map((time, i) => time > (times[i] ?? 0n))).toEqual([true, true, true]);
-  expect(traceLines(mesh.ask())).toEqual([]);
+  expect(traceLines(mesh.request())).toEqual([]);
   expect(mesh.spans).toEqual([]);
 });
 
 test("an earlier refusal holds at 100 %, and passes byte for byte", () => {
   const mesh = new TracedMesh(sampling(100));
   for (const line of [parent("00"), parent("fe"), `${parent("00", "cc")}-more`])
-    expect(traceLines(mesh.ask([line]))).toEqual([line]);
+    expect(traceLines(mesh.request([line]))).toEqual([line]);
   for (const line of ["b3: 0", "x-b3-sampled: 0", "x-b3-sampled: false"])
-    expect(traceLines(mesh.ask([line]))).toContain(line);
+    expect(traceLines(mesh.request([line]))).toContain(line);
   expect(mesh.spans).toEqual([]);
 });
 
 test("only the first agent draws, and the second follows it", () => {
   const mesh = new TracedMesh(sampling(25));
-  mesh.ask([], { times: 200 });
+  mesh.request([], { times: 200 });
   const sampled = mesh.heads.filter((head) => /^traceparent: .*-01$/m.test(head)).length;
   expect(mesh.heads.filter((head) => /^traceparent: .*-00$/m.test(head)).length).toBe(
     200 - sampled,
@@ -80,7 +80,7 @@ test("an invalid traceparent starts a new trace, without its tracestate", () => 
     ),
     `${good}\r\n${good}`,
   ]) {
-    const head = mesh.ask([lines, "tracestate: a=1"]);
+    const head = mesh.request([lines, "tracestate: a=1"]);
     const { client, server } = mesh.take();
     expect([lines, client?.parentSpanId, client?.traceState]).toEqual([
       lines,
@@ -94,7 +94,7 @@ test("an invalid traceparent starts a new trace, without its tracestate", () => 
 
 test("a later version goes on as 00, with the random flag and without unknown ones", () => {
   const mesh = new TracedMesh(sampling(0));
-  const head = mesh.ask([`TraceParent: \tcc-${TRACE}-${PARENT}-ff-more `]);
+  const head = mesh.request([`TraceParent: \tcc-${TRACE}-${PARENT}-ff-more `]);
   expect(traceLines(head)).toEqual([`traceparent: 00-${TRACE}-${mesh.take().server?.spanId}-03`]);
 });
 
@@ -106,7 +106,7 @@ test("B3 is continued in the form and width in which it came, and as W3C", () =>
     ["-d", "d"],
     ["", "1"],
   ]) {
-    const head = mesh.ask([`b3: ${short}-${PARENT}${state}`]);
+    const head = mesh.request([`b3: ${short}-${PARENT}${state}`]);
     const { client, server } = mesh.take();
     expect(client).toMatchObject({ traceId: short.padStart(32, "0"), parentSpanId: PARENT });
     expect(traceLines(head)).toEqual([
@@ -114,7 +114,7 @@ test("B3 is continued in the form and width in which it came, and as W3C", () =>
       `traceparent: 00-${client?.traceId}-${server?.spanId}-01`,
     ]);
   }
-  const head = mesh.ask([`X-B3-TraceId: ${TRACE}`, `X-B3-SpanId: ${PARENT}`, "X-B3-Flags: 1"]);
+  const head = mesh.request([`X-B3-TraceId: ${TRACE}`, `X-B3-SpanId: ${PARENT}`, "X-B3-Flags: 1"]);
   const { client, server } = mesh.take();
   expect(traceLines(head).slice(1)).toEqual([
     "x-b3-flags: 1",
@@ -127,9 +127,12 @@ test("B3 is continued in the form and width in which it came, and as W3C", () =>
 test("W3C wins over B3, whose other trace passes unchanged", () => {
   const mesh = new TracedMesh(sampling(0), providerDocuments(", propagation: [B3_SINGLE]"));
   const other = `b3: ${"1".repeat(32)}-${PARENT}-0`;
-  expect(traceLines(mesh.ask([other, parent("01")]))[0]).toBe(other);
+  expect(traceLines(mesh.request([other, parent("01")]))[0]).toBe(other);
   expect(mesh.take().server?.traceId).toBe(TRACE);
-  expect(traceLines(mesh.ask([parent("00")]))).toEqual([`b3: ${TRACE}-${PARENT}-0`, parent("00")]);
+  expect(traceLines(mesh.request([parent("00")]))).toEqual([
+    `b3: ${TRACE}-${PARENT}-0`,
+    parent("00"),
+  ]);
 });
 
 test("a B3 decision without ids is no second trace, so it cuts none", () => {
@@ -138,7 +141,7 @@ test("a B3 decision without ids is no second trace, so it cuts none", () => {
     [parent("01"), "x-b3-sampled: 1"],
     ["b3: 1", `x-b3-traceid: ${TRACE}`, `x-b3-spanid: ${PARENT}`],
   ]) {
-    const head = mesh.ask(lines);
+    const head = mesh.request(lines);
     const { client, server } = mesh.take();
     expect(client).toMatchObject({ traceId: TRACE, parentSpanId: PARENT });
     expect(head).toContain(`x-b3-traceid: ${TRACE}\r\nx-b3-spanid: ${server?.spanId}\r\n`);
@@ -150,7 +153,7 @@ test("behind a route that removes the trace headers, no caller forces sampling",
   const route = `{ route: [{ destination: { host: server } }], headers: { request: { ${remove} } } }`;
   const mesh = new TracedMesh(sampling(0) + routes(route));
   for (const line of [parent("01"), "b3: d", "x-b3-sampled: 1", "x-b3-flags: 1"]) {
-    expect(traceLines(mesh.ask([line]))).toEqual([]);
+    expect(traceLines(mesh.request([line]))).toEqual([]);
     expect(mesh.take().server).toBeUndefined();
   }
 });
@@ -158,7 +161,7 @@ test("behind a route that removes the trace headers, no caller forces sampling",
 test("a workload that reports no spans passes the context on, so no span is an orphan", () => {
   const off = "tracing: [{ match: { mode: CLIENT }, disableSpanReporting: true }]";
   const mesh = new TracedMesh(sampling(100) + telemetryDocument("default/off", off));
-  mesh.ask([parent("01")]);
+  mesh.request([parent("01")]);
   expect(mesh.spans).toMatchObject([{ kind: 2, parentSpanId: PARENT }]);
 });
 
@@ -166,7 +169,7 @@ test("a route that removes traceparent wins", () => {
   const route = routes(
     "{ route: [{ destination: { host: server } }], headers: { request: { remove: [traceparent] } } }",
   );
-  expect(traceLines(new TracedMesh(sampling(0) + route).ask([parent("01")]))).toEqual([]);
+  expect(traceLines(new TracedMesh(sampling(0) + route).request([parent("01")]))).toEqual([]);
 });
 
 test("custom tags replace ours, and a peer's bytes become short, valid text", () => {
@@ -179,7 +182,7 @@ test("custom tags replace ours, and a peer's bytes become short, valid text", ()
     sampling(100, `, enableIstioTags: false, customTags: { ${tags} }`),
     providerDocuments(", maxTagLength: 4, resourceDetectors: { environment: {} }"),
   );
-  mesh.ask(["x-tenant: abc\xc3\xa4", "user-agent: a\xffb"], { target: "/me" });
+  mesh.request(["x-tenant: abc\xc3\xa4", "user-agent: a\xffb"], { target: "/me" });
   const { client } = mesh.take();
   expect(client?.tags).toMatchObject({
     ...{ "url.path": "hidden", tenant: "abc", plan: "free", zone: "north" },
@@ -193,8 +196,8 @@ test("custom tags replace ours, and a peer's bytes become short, valid text", ()
 test("spans of one endpoint each have their own status", () => {
   const mesh = new TracedMesh(sampling(100));
   for (const status of [200, 201, 200]) {
-    mesh.appAnswers = `HTTP/1.1 ${status} X\r\ncontent-length: 0\r\n\r\n`;
-    mesh.ask();
+    mesh.appResponse = `HTTP/1.1 ${status} X\r\ncontent-length: 0\r\n\r\n`;
+    mesh.request();
     expect(mesh.take().server?.tags["http.response.status_code"]).toBe(status);
   }
 });
@@ -202,8 +205,8 @@ test("spans of one endpoint each have their own status", () => {
 test("a gRPC status is the client's error, and the server's only if it blames the server", () => {
   const mesh = new TracedMesh(sampling(100));
   const errors = [0, 5, 13].map((status) => {
-    mesh.appAnswers = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
-    mesh.ask(["content-type: application/grpc"]);
+    mesh.appResponse = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
+    mesh.request(["content-type: application/grpc"]);
     const { client, server } = mesh.take();
     return `${client?.tags["rpc.grpc.status_code"]} ${client?.status?.code} ${server?.status?.code}`;
   });
@@ -272,12 +275,12 @@ test("the tries of a request share one span, and a held request's span includes 
   const mesh = new TracedMesh(
     sampling(100) + routes(`${held}, { retries: { attempts: 2, retryOn: 5xx }, ${to} }`),
   );
-  mesh.ask([], { target: "/held" });
+  mesh.request([], { target: "/held" });
   const [{ startTimeUnixNano = 0, endTimeUnixNano = 0 } = {}, ...others] = mesh.spans.splice(0);
   expect(Number(BigInt(endTimeUnixNano) - BigInt(startTimeUnixNano)) / 1e6).toBeWithin(200, 300);
   expect(others).toEqual([]);
-  mesh.appAnswers = "HTTP/1.1 500 X\r\ncontent-length: 0\r\n\r\n";
-  mesh.ask();
+  mesh.appResponse = "HTTP/1.1 500 X\r\ncontent-length: 0\r\n\r\n";
+  mesh.request();
   const parents = mesh.spans.flatMap(({ parentSpanId }) => parentSpanId ?? []);
   const { client } = mesh.take();
   expect(parents).toEqual(Array(3).fill(client?.spanId));
@@ -292,12 +295,12 @@ metadata: { name: no }
 spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/no] } }] }] }
 `;
   const mesh = new TracedMesh(sampling(100) + deny);
-  mesh.ask([], { target: "/no" });
+  mesh.request([], { target: "/no" });
   const { client, server } = mesh.take();
   expect([client?.status?.code, client?.tags["error.type"]]).toEqual([2, "403"]);
   expect(server?.status).toBeUndefined();
   expect(server?.tags["ironmesh.decision_id"]).toBeString();
-  mesh.appAnswers = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nnonsense\r\n";
-  mesh.ask();
+  mesh.appResponse = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nnonsense\r\n";
+  mesh.request();
   expect(mesh.take().server?.status?.code).toBe(2);
 });

@@ -6,15 +6,15 @@ import type { RequestHead } from "../../protocol/http1/head.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import { FORMATS, formatsAmong, TraceContext } from "../../protocol/trace-context.ts";
 import type { ClientView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { RequestTrace, RequestTracer } from "../http/request/request-trace.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import { ATTRIBUTES, Span, type SpanDeps, type SpanSource } from "./span.ts";
 
-const SPANS_KEPT_MAX = 256;
+const FREE_SPANS_MAX = 256;
 
 export interface TracerDeps {
-  readonly plane: Plane;
+  readonly proxy: ProxyContext;
   readonly exporter: OtlpExporter;
   /** For ids and sampling. Its sequence must differ from that of every other thread of the mesh. */
   readonly random: Random;
@@ -53,7 +53,7 @@ export class Tracer implements RequestTracer {
       propagate,
       preciseWallMs: deps.preciseWallMs,
       release: (span) => {
-        if (this.#spans.length < SPANS_KEPT_MAX) this.#spans.push(span);
+        if (this.#spans.length < FREE_SPANS_MAX) this.#spans.push(span);
       },
     };
   }
@@ -82,8 +82,8 @@ export class Tracer implements RequestTracer {
 
   /** Undefined: the rule is of an earlier snapshot, whose workload is gone. */
   #newSource(rule: Tracing): Source | undefined {
-    const { plane, exporter, variable } = this.#deps;
-    const { view } = plane;
+    const { proxy, exporter, variable } = this.#deps;
+    const { view } = proxy;
     const client = [undefined, ...(view?.snapshot.workloads.keys() ?? [])]
       .map((workload) => view?.client(workload))
       .find((one) => one?.telemetry?.tracing?.[rule.side] === rule);

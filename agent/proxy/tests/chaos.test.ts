@@ -56,7 +56,7 @@ const view = (version: number, endpoints: readonly number[]): Partial<Snapshot> 
 function misbehave(end: TextEnd, mesh: MeshFixture, random: SeededRandom): void {
   if (!end.text.includes("\r\n\r\n")) return;
   end.take();
-  const moods = [
+  const faults = [
     () => end.stream?.reset(),
     () => {
       end.send("HTTP/1.1 200 OK\r\ncontent-length: 50\r\n\r\npart");
@@ -71,7 +71,7 @@ function misbehave(end: TextEnd, mesh: MeshFixture, random: SeededRandom): void 
     },
   ];
   const well = () => mesh.clock.after(random.unit() * 100, () => end.send(CHUNKED));
-  (moods[Math.floor(random.unit() * 10)] ?? well)();
+  (faults[Math.floor(random.unit() * 10)] ?? well)();
 }
 
 function run(seed: number): void {

@@ -10,7 +10,7 @@ import {
   AT_ONCE_MS,
   FAULTS,
   fits,
-  isTold,
+  isReported,
   QUICK,
   Steps,
 } from "../../../test/support/network/faults.ts";
@@ -20,10 +20,10 @@ import type { HttpContext } from "../http/http-context.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
 /** Between two things the client says nothing may happen: then it happens to its connection, or to the app's. */
-type Place = Step | "client waits" | "app waits";
+type FaultPoint = Step | "client waits" | "app waits";
 
 interface Run {
-  readonly steps: Steps<Place>;
+  readonly steps: Steps<FaultPoint>;
   readonly hop: Hop;
   /** Requests, once there was time for all but deadlines. */
   readonly underWay: number;
@@ -32,29 +32,29 @@ interface Run {
 
 /** Runs it with the fault at that step; -1: nowhere. */
 function run(scenario: Scenario, options: HopOptions, at: number, fault: Fault | undefined): Run {
-  const hop = new Hop(scenario.answer(), { ...options, config: DEADLINES });
+  const hop = new Hop(scenario.makeApp(), { ...options, config: DEADLINES });
   scenario.prepare?.(hop);
-  const steps = new Steps<Place>(at, fault);
+  const steps = new Steps<FaultPoint>(at, fault);
   const { context } = hop.mesh[options.way === "inbound" ? "server" : "client"].plane;
   const stateNow = watchStates(context);
-  const reach = (place: Place): Fault | undefined => {
-    if (steps.places.length === at) failedIn.add(stateNow());
-    return steps.reach(place);
+  const reach = (point: FaultPoint): Fault | undefined => {
+    if (steps.points.length === at) failedIn.add(stateNow());
+    return steps.reach(point);
   };
   steps.watch(hop.mesh.fabric, reach);
   const lent = [hop.mesh.client, hop.mesh.server].map((host) =>
     countLent(host.plane.context.buffers),
   );
-  for (const part of scenario.says) {
-    if (typeof part === "string") hop.say(part);
+  for (const part of scenario.clientSteps) {
+    if (typeof part === "string") hop.send(part);
     else part(hop);
     const [client, app] = steps.streams;
-    for (const [place, stream] of [
+    for (const [point, stream] of [
       ["client waits", client],
       ["app waits", app],
     ] as const) {
-      const happens = reach(place);
-      if (happens !== undefined) stream?.suffer(happens);
+      const happens = reach(point);
+      if (happens !== undefined) stream?.inject(happens);
     }
   }
   hop.pass(AT_ONCE_MS);
@@ -94,14 +94,14 @@ function watchStates(context: HttpContext): () => string {
 
 function checkFailed(
   scenario: Scenario,
-  well: Run,
+  baseline: Run,
   options: HopOptions,
   at: number,
   fault: Fault,
 ): void {
   const failed = run(scenario, options, at, fault);
   const { hop } = failed;
-  const where = { at, step: well.steps.places[at], fault };
+  const where = { at, step: baseline.steps.points[at], fault };
   // No request is under way any more, though nobody hung up: neither counted, nor holding a buffer, nor waiting for a turn.
   const counted = [11, 12, 13, 100].map((slot) => hop.mesh.client.slots.read(slot));
   expect({ ...where, counted, lent: failed.lent() }).toEqual({
@@ -110,14 +110,14 @@ function checkFailed(
     lent: 0,
   });
   // What the kernel tells of is not left to a deadline; of a tunnel one direction may end and the other go on.
-  const underWay = isTold(fault) && !scenario.isTunnel ? 0 : failed.underWay;
+  const underWay = isReported(fault) && !scenario.isTunnel ? 0 : failed.underWay;
   expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
   // Whom the agent has hung up on it does not keep.
   const { plane } = hop.mesh[options.way === "inbound" ? "server" : "client"];
   const connections = hop.isOver ? 0 : plane.openConnections;
   expect({ ...where, connections: plane.openConnections }).toEqual({ ...where, connections });
   // A short write or a full socket is no failure.
-  const text = fault.is === "takes" ? well.hop.client.text : hop.client.text;
+  const text = fault.is === "takes" ? baseline.hop.client.text : hop.client.text;
   expect({ ...where, text: hop.client.text }).toEqual({ ...where, text });
   hop.expectNothingLeft();
   expect({ ...where, open: failed.steps.open }).toEqual({ ...where, open: 0 });
@@ -129,12 +129,12 @@ describe.each(Object.entries(SCENARIOS))("%s", (_name, scenario) => {
   test.each(ways)(
     "%s: ends within its deadlines and leaves nothing, whatever fails at whichever step",
     (way) => {
-      const well = run(scenario, { way }, -1, undefined);
-      expect(well.hop.client.text).toEndWith(scenario.ends);
-      expect(well.steps.places.length).toBeGreaterThan(5);
-      well.steps.places.forEach((step, at) => {
+      const baseline = run(scenario, { way }, -1, undefined);
+      expect(baseline.hop.client.text).toEndWith(scenario.ends);
+      expect(baseline.steps.points.length).toBeGreaterThan(5);
+      baseline.steps.points.forEach((step, at) => {
         for (const fault of FAULTS) {
-          if (fits(fault, step)) checkFailed(scenario, well, { way }, at, fault);
+          if (fits(fault, step)) checkFailed(scenario, baseline, { way }, at, fault);
         }
       });
     },

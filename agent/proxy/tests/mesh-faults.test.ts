@@ -8,7 +8,7 @@ import {
   AT_ONCE_MS,
   FAULTS,
   fits,
-  isTold,
+  isReported,
   QUICK,
   Steps,
 } from "../../../test/support/network/faults.ts";
@@ -24,14 +24,14 @@ const STRIDE = isFull ? 1 : 3;
 const LARGE = "x".repeat(150_000);
 const OPAQUE: Readonly<Record<string, Scenario>> = {
   "bytes there and back": {
-    says: ["ping", "ping"],
-    answer: () => (app) => app.take().replaceAll("ping", "pong"),
+    clientSteps: ["ping", "ping"],
+    makeApp: () => (app) => app.take().replaceAll("ping", "pong"),
     ends: "pongpong",
     isTunnel: true,
   },
   "half-close, and an answer behind it": {
-    says: ["all of it", (hop) => void hop.client.end(), (hop) => void hop.pass()],
-    answer: () => (app) => {
+    clientSteps: ["all of it", (hop) => void hop.client.end(), (hop) => void hop.pass()],
+    makeApp: () => (app) => {
       app.onEnd = () => {
         app.send(`got ${app.text}`);
         app.end();
@@ -42,8 +42,8 @@ const OPAQUE: Readonly<Record<string, Scenario>> = {
     isTunnel: true,
   },
   "more than every buffer, both ways": {
-    says: [LARGE],
-    answer: () => (app) => app.take(),
+    clientSteps: [LARGE],
+    makeApp: () => (app) => app.take(),
     ends: LARGE,
     isTunnel: true,
   },
@@ -60,14 +60,14 @@ interface Run {
 /** Runs it with the fault at that step; -1: nowhere. */
 function run(scenario: Scenario, wire: Wire, at: number, fault: Fault | undefined): Run {
   const protocol = Object.values(OPAQUE).includes(scenario) ? "tcp" : "http";
-  const hop = new Hop(scenario.answer(), { way: "mesh", wire, protocol, config: DEADLINES });
+  const hop = new Hop(scenario.makeApp(), { way: "mesh", wire, protocol, config: DEADLINES });
   const steps = new Steps(at, fault);
   steps.watch(hop.mesh.fabric, (step) => steps.reach(step));
   const lent = [hop.mesh.client, hop.mesh.server].map((host) =>
     countLent(host.plane.context.buffers),
   );
-  for (const part of scenario.says) {
-    if (typeof part === "string") hop.say(part);
+  for (const part of scenario.clientSteps) {
+    if (typeof part === "string") hop.send(part);
     else part(hop);
   }
   hop.pass(AT_ONCE_MS);
@@ -81,10 +81,16 @@ function run(scenario: Scenario, wire: Wire, at: number, fault: Fault | undefine
   };
 }
 
-function checkFailed(scenario: Scenario, wire: Wire, well: Run, at: number, fault: Fault): void {
+function checkFailed(
+  scenario: Scenario,
+  wire: Wire,
+  baseline: Run,
+  at: number,
+  fault: Fault,
+): void {
   const failed = run(scenario, wire, at, fault);
   const { hop } = failed;
-  const where = { at, step: well.steps.places[at], fault };
+  const where = { at, step: baseline.steps.points[at], fault };
   const counted = [11, 12, 13, 100].map((slot) => hop.mesh.client.slots.read(slot));
   expect({ ...where, counted, lent: failed.lent() }).toEqual({
     ...where,
@@ -92,10 +98,10 @@ function checkFailed(scenario: Scenario, wire: Wire, well: Run, at: number, faul
     lent: 0,
   });
   // What the kernel tells of is not left to a deadline; of a tunnel one direction may end and the other go on.
-  const underWay = isTold(fault) && scenario.isTunnel !== true ? 0 : failed.underWay;
+  const underWay = isReported(fault) && scenario.isTunnel !== true ? 0 : failed.underWay;
   expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
   // A short write or a full socket is no failure.
-  const text = fault.is === "takes" ? well.hop.client.text : hop.client.text;
+  const text = fault.is === "takes" ? baseline.hop.client.text : hop.client.text;
   expect({ ...where, text: hop.client.text }).toEqual({ ...where, text });
   hop.pass(120_000); // connections between agents are kept for a while
   hop.expectNothingLeft();
@@ -107,12 +113,13 @@ function checkFailed(scenario: Scenario, wire: Wire, well: Run, at: number, faul
 describe.each(WIRES)("over: %s", (wire) => {
   const plain = Object.entries(SCENARIOS).filter(([, { prepare }]) => prepare === undefined);
   test.each([...plain, ...Object.entries(OPAQUE)])("%s", (_name, scenario) => {
-    const well = run(scenario, wire, -1, undefined);
-    expect(well.hop.client.text).toEndWith(scenario.ends);
-    expect(well.steps.places.length).toBeGreaterThan(5);
+    const baseline = run(scenario, wire, -1, undefined);
+    expect(baseline.hop.client.text).toEndWith(scenario.ends);
+    expect(baseline.steps.points.length).toBeGreaterThan(5);
     FAULTS.forEach((fault, nth) => {
-      for (let at = nth % STRIDE; at < well.steps.places.length; at += STRIDE)
-        if (fits(fault, well.steps.places[at] ?? "")) checkFailed(scenario, wire, well, at, fault);
+      for (let at = nth % STRIDE; at < baseline.steps.points.length; at += STRIDE)
+        if (fits(fault, baseline.steps.points[at] ?? ""))
+          checkFailed(scenario, wire, baseline, at, fault);
     });
   });
 });

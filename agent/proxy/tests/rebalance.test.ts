@@ -7,7 +7,7 @@ const LAST_GOAWAY = "GOAWAY 1 0";
 const IDLE_GRACE_MS = 900_000;
 
 function streaming(client = new Http2End("client")): ServerHop {
-  const hop = new ServerHop({ answers: false, config: { bodyTimeoutMs: 0 } }, client);
+  const hop = new ServerHop({ response: false, config: { bodyTimeoutMs: 0 } }, client);
   client.headers(1, GET_FIELDS);
   hop.pass().apps[0]?.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n");
   hop.pass().client.take();

@@ -17,7 +17,7 @@ import { SILENT_LOG } from "../../base/log.ts";
 import type { Network } from "../../base/net/net.ts";
 import { SharedSlots } from "../../base/slots.ts";
 import { AccessLog } from "../../observe/logs/access-log.ts";
-import { DecisionBook } from "../../observe/logs/denial-log.ts";
+import { DenialLog } from "../../observe/logs/denial-log.ts";
 import { SeriesTable } from "../../observe/metrics/series.ts";
 import { Loop, SCRATCH_AT } from "../../os/loop/loop.ts";
 import { connectTcp, localEnd, setOption } from "../../os/loop/socket.ts";
@@ -47,10 +47,10 @@ const QUICK = {
 
 const descriptors = (): number => readdirSync("/proc/self/fd").length;
 
-async function until(claim: () => boolean, what: () => string): Promise<void> {
+async function until(claim: () => boolean, describeState: () => string): Promise<void> {
   const endMs = performance.now() + 10_000;
   while (!claim()) {
-    if (performance.now() > endMs) throw new Error(`does not hold after 10 s: ${what()}`);
+    if (performance.now() > endMs) throw new Error(`does not hold after 10 s: ${describeState()}`);
     await new Promise((resolve) => setTimeout(resolve, 5));
   }
 }
@@ -98,12 +98,9 @@ describe.each([
         buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
         metrics: new SeriesTable({ cells: 16_384 }, () => {}),
         accessLog: new AccessLog({ mode: "off", batchCharsMax: 1 }, { write: () => {} }),
-        decisions: new DecisionBook(
-          { nonce: 1, hashSeed: 2 },
-          { wallMs: Date.now, log: SILENT_LOG },
-        ),
+        decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: Date.now, log: SILENT_LOG }),
         log: SILENT_LOG,
-        tokens: { verify: async () => false, askKeys: () => {} },
+        tokens: { verify: async () => false, requestKeys: () => {} },
         isLocalAddress: () => false,
         userOf: () => undefined,
         useName: () => {},
@@ -134,7 +131,7 @@ describe.each([
     let served = 0;
     let left = EXCHANGES;
     const one = async (): Promise<void> => {
-      while (left-- > 0) if (await askSomehow(port, random)) served++;
+      while (left-- > 0) if (await requestRandomly(port, random)) served++;
     };
     await Promise.all(Array.from({ length: AT_ONCE }, one));
     expect(bugs).toEqual([]);
@@ -178,7 +175,7 @@ function serveBadly(socket: Socket, random: SeededRandom): void {
     socket.write(`HTTP/1.1 200 OK\r\ncontent-length: ${BODY.length}\r\n\r\n`);
     socket.write(BODY);
   };
-  const moods = [
+  const faults = [
     () => socket.resetAndDestroy(),
     () => socket.end("HTTP/1.1 200 OK\r\ncontent-length: 50\r\n\r\npart"),
     () => socket.end(),
@@ -196,12 +193,12 @@ function serveBadly(socket: Socket, random: SeededRandom): void {
     const length = Number(/content-length: ([0-9]+)/.exec(text)?.[1] ?? 0);
     if (at < 0 || text.length < at + 4 + length) return;
     text = "";
-    (random.unit() < 0.7 ? well : (moods[Math.floor(random.unit() * moods.length)] ?? well))();
+    (random.unit() < 0.7 ? well : (faults[Math.floor(random.unit() * faults.length)] ?? well))();
   });
 }
 
 /** One connection with one request; whether it got its answer whole. */
-function askSomehow(port: number, random: SeededRandom): Promise<boolean> {
+function requestRandomly(port: number, random: SeededRandom): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = createConnection({ port, host: "127.0.0.1", allowHalfOpen: true });
     let text = "";
@@ -227,13 +224,13 @@ function askSomehow(port: number, random: SeededRandom): Promise<boolean> {
     const hasBody = random.unit() < 0.5;
     const head = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
     socket.write(hasBody ? `${head}content-length: ${BODY.length}\r\n\r\n` : `${head}\r\n`);
-    const moods = [
+    const faults = [
       () => later(20, () => socket.resetAndDestroy()),
       () => socket.end(BODY.slice(0, 1_000)),
       () => later(20, () => socket.end()),
       () => {},
     ];
     if (hasBody && random.unit() < 0.8) socket.write(BODY);
-    if (random.unit() < 0.3) moods[Math.floor(random.unit() * moods.length)]?.();
+    if (random.unit() < 0.3) faults[Math.floor(random.unit() * faults.length)]?.();
   });
 }

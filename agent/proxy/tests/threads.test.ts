@@ -32,7 +32,8 @@ function fourThreads(changes: Partial<Cluster>, config = {}) {
   return { mesh, slots, threads, dial };
 }
 
-const answerOnce = (app: TextEnd): void => app.send("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n");
+const respondOnce = (app: TextEnd): void =>
+  app.send("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n");
 
 test("maxConnections and maxPendingRequests hold over all threads, and a freed connection serves another thread", () => {
   const limits = { ...cluster().limits, maxConnections: 2, maxPendingRequests: 2 };
@@ -40,15 +41,15 @@ test("maxConnections and maxPendingRequests hold over all threads, and a freed c
   const apps: TextEnd[] = [];
   mesh.server.network.listen(8080, (stream) => {
     const app = new TextEnd().attach(stream);
-    if (apps.push(app) > 2) app.onText = () => answerOnce(app);
+    if (apps.push(app) > 2) app.onText = () => respondOnce(app);
   });
   const clients = threads.flatMap((thread) => [dial(thread), dial(thread)]);
   for (const client of clients) client.send(GET);
   mesh.clock.pass(100);
   expect(apps).toHaveLength(2);
   expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 503")).length).toBe(4);
-  for (const app of apps) app.onText = () => answerOnce(app);
-  for (const app of apps) answerOnce(app);
+  for (const app of apps) app.onText = () => respondOnce(app);
+  for (const app of apps) respondOnce(app);
   mesh.clock.pass(1000); // no thread closes on its own: the waiting ones must be given way
   expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 200")).length).toBe(4);
   expect([10, 11, 12, 13].map((slot) => slots.read(slot))).toEqual([expect.any(Number), 0, 0, 0]);

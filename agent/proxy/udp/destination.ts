@@ -2,17 +2,17 @@
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
-import { type Arrival, dialledBy, type Inbound } from "../context/arrival.ts";
+import { type Arrival, dialledAddress, type Inbound } from "../context/arrival.ts";
 import { endpointPlan } from "../context/destination.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 
 const LOOPBACK = "127.0.0.1";
 
-export interface UdpWay {
+export interface UdpPlan {
   readonly cluster: UpstreamCluster;
   /** The endpoint that was meant by its own address. */
   readonly pinned: Target | undefined;
@@ -21,29 +21,29 @@ export interface UdpWay {
 }
 
 /** Undefined: nobody declared that for UDP. */
-export function udpWayFor(
-  plane: Plane,
+export function udpPlanFor(
+  proxy: ProxyContext,
   client: ClientView,
   { address, port }: OriginalDestination,
-): UdpWay | undefined {
+): UdpPlan | undefined {
   const { tables, snapshot } = client.mesh;
   const at = tables.udpServiceAt(address, port);
   const servicePort = at && snapshot.services[at.service]?.ports[at.portIndex];
-  if (at !== undefined && client.isBlindTo(at) && client.outboundPolicy === "registry_only")
+  if (at !== undefined && client.isHidden(at) && client.outboundPolicy === "registry_only")
     return undefined;
   if (servicePort !== undefined) {
     const cluster = client.cluster(tables.clusterFor(client.workload, servicePort));
     return cluster && { cluster, pinned: undefined };
   }
   const endpoint =
-    tables.udpEndpointAt(address, port) ?? localEndpoint(plane, client, address, port);
+    tables.udpEndpointAt(address, port) ?? localEndpoint(proxy, client, address, port);
   const plan = endpoint === undefined ? undefined : endpointPlan(client, endpoint, address);
   return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned };
 }
 
 /** A declared port is guarded on every address of the host, also on one that no snapshot names. */
 function localEndpoint(
-  { deps }: Plane,
+  { deps }: ProxyContext,
   { mesh: { tables } }: ClientView,
   address: string,
   port: number,
@@ -70,5 +70,10 @@ export function udpInboundFor(view: MeshView, arrival: Arrival): Inbound | undef
       : view.tables.udpInboundAt(arrival.address, arrival.port);
   const workload = at && view.snapshot.workloads[at.workload];
   if (at === undefined || workload === undefined) return undefined;
-  return { view, at, workload, reached: reachedPort(at.port, dialledBy(arrival), at.told) };
+  return {
+    view,
+    at,
+    workload,
+    reached: reachedPort(at.port, dialledAddress(arrival), at.namedService),
+  };
 }

@@ -16,7 +16,7 @@ export interface EarlyDeps {
 export class EarlyDatagrams implements Waiter {
   readonly #cluster: UpstreamCluster;
   readonly #deps: EarlyDeps;
-  #kept: Uint8Array[] = [];
+  #buffered: Uint8Array[] = [];
   #bytes = 0;
   #untilMs = 0;
 
@@ -25,24 +25,24 @@ export class EarlyDatagrams implements Waiter {
     this.#deps = deps;
   }
 
-  keep(datagram: Uint8Array): void {
-    const isFirst = this.#kept.length === 0;
+  add(datagram: Uint8Array): void {
+    const isFirst = this.#buffered.length === 0;
     const hasRoom = this.#bytes + datagram.length <= EARLY_BYTES_MAX;
     if (!hasRoom || (isFirst && !this.#cluster.wait(this))) {
       this.#deps.drop(1);
       return;
     }
     if (isFirst) this.#untilMs = this.#deps.nowMs() + this.#deps.keepMs;
-    this.#kept.push(datagram);
+    this.#buffered.push(datagram);
     this.#bytes += datagram.length;
   }
 
-  onTurn(): void {
+  onAvailable(): void {
     const mayWait = this.#cluster.isAwaitingNames && this.#deps.nowMs() < this.#untilMs;
     if (mayWait && this.#cluster.wait(this)) return;
-    const kept = this.#take();
-    if (this.#cluster.isAwaitingNames) this.#deps.drop(kept.length);
-    else for (const datagram of kept) this.#deps.send(datagram);
+    const buffered = this.#take();
+    if (this.#cluster.isAwaitingNames) this.#deps.drop(buffered.length);
+    else for (const datagram of buffered) this.#deps.send(datagram);
   }
 
   stop(): void {
@@ -52,9 +52,9 @@ export class EarlyDatagrams implements Waiter {
   }
 
   #take(): Uint8Array[] {
-    const kept = this.#kept;
-    this.#kept = [];
+    const buffered = this.#buffered;
+    this.#buffered = [];
     this.#bytes = 0;
-    return kept;
+    return buffered;
   }
 }

@@ -1,29 +1,29 @@
 // RateLimits of the called workload, or of a gateway's, applied to one flow.
 import type { Caller } from "../../policy/request-view.ts";
 import { deniedAt, type Inbound } from "../context/arrival.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import { limiterOf } from "../filters/admission.ts";
 import type { RateLimiter } from "../filters/rate-limit.ts";
 
 export class FlowLimit {
   /** Of the first datagram that a limit had no room for. */
   decision: string | undefined;
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #caller: Caller;
   #inbound: Inbound;
   #limiter: RateLimiter | undefined;
 
-  constructor(plane: Plane, inbound: Inbound, caller: Caller) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
+    this.#proxy = proxy;
     this.#caller = caller;
     this.#inbound = inbound;
-    this.#limiter = limiterOf(plane, inbound);
+    this.#limiter = limiterOf(proxy, inbound);
   }
 
   /** A new snapshot. */
-  follow(inbound: Inbound): void {
+  update(inbound: Inbound): void {
     this.#inbound = inbound;
-    this.#limiter = limiterOf(this.#plane, inbound);
+    this.#limiter = limiterOf(this.#proxy, inbound);
   }
 
   /** Has a decision noted for the first one: a flow that goes on too fast costs no more. */
@@ -31,7 +31,7 @@ export class FlowLimit {
     const limiter = this.#limiter;
     if (limiter === undefined) return false;
     if (!limiter.refusesDatagram(this.#caller, this.#inbound.reached, nowMs)) return false;
-    this.decision ??= this.#plane.deps.decisions.note({
+    this.decision ??= this.#proxy.deps.decisions.record({
       ...deniedAt(this.#inbound),
       cause: "rate_limit",
       by: limiter.refusedBy,

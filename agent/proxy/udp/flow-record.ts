@@ -2,7 +2,7 @@
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import { type ConnectionFacts, connectionRecord } from "../context/connection-record.ts";
 
-export interface FlowTally {
+export interface FlowCounters {
   /** From downstream, and passed on. */
   received: number;
   receivedBytes: number;
@@ -13,7 +13,7 @@ export interface FlowTally {
 
 export function datagramRecord(
   flags: string,
-  { receivedBytes, sentBytes, received, sent }: FlowTally,
+  { receivedBytes, sentBytes, received, sent }: FlowCounters,
   facts: ConnectionFacts,
 ): AccessRecord {
   return {

@@ -9,7 +9,7 @@ export interface Flow {
 }
 
 /** How many of the oldest are compared. */
-const LOOKED_AT = 16;
+const EVICTION_SAMPLE = 16;
 
 export class FlowTable<Key, F extends Flow> {
   readonly #flows = new Map<Key, F>();
@@ -53,9 +53,9 @@ export class FlowTable<Key, F extends Flow> {
   /** The longest silent of the oldest. False: there is none. */
   endOne(): boolean {
     let found: [Key, F] | undefined;
-    let looks = 0;
+    let compared = 0;
     for (const entry of this.#flows) {
-      if (looks++ === LOOKED_AT) break;
+      if (compared++ === EVICTION_SAMPLE) break;
       if (found === undefined || entry[1].lastMs < found[1].lastMs) found = entry;
     }
     if (found !== undefined) this.#end(...found);

@@ -1,8 +1,8 @@
 // UDPRoutes at the edge.
 import { describe, expect, test } from "bun:test";
 import { gateway, warningsOf } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { EDGE } from "../../../test/support/gateway/gateway-mesh.ts";
-import { UdpEdge } from "../../../test/support/gateway/udp-gateway.ts";
+import { GATEWAY_WORKLOAD } from "../../../test/support/gateway/gateway-mesh.ts";
+import { UdpGateway } from "../../../test/support/gateway/udp-gateway.ts";
 
 const listener = (port: number, more = ""): string =>
   `{ name: dns-${port}, port: ${port}, protocol: UDP${more} }`;
@@ -32,21 +32,21 @@ const OTHER = { from: "203.0.113.9" };
 
 describe("a gateway's UDP port", () => {
   test("leads a client to the service of its UDPRoute, and answers from where it was asked", () => {
-    const edge = new UdpEdge(DNS + udp(["one"]));
-    expect(edge.ask(53)).toBe("one");
-    expect(edge.ask(53, { at: "10.0.0.77" })).toBe("one");
-    expect(edge.ask(54)).toBe("nothing");
+    const edge = new UdpGateway(DNS + udp(["one"]));
+    expect(edge.send(53)).toBe("one");
+    expect(edge.send(53, { at: "10.0.0.77" })).toBe("one");
+    expect(edge.send(54)).toBe("nothing");
     expect(edge.dropped("not_declared")).toBe(1);
     edge.use(DNS);
-    expect([edge.ask(53), edge.dropped("no_route")]).toEqual(["nothing", 1]);
+    expect([edge.send(53), edge.dropped("no_route")]).toEqual(["nothing", 1]);
     edge.use(DNS + udp(["two"]));
-    expect(edge.ask(53)).toBe("two");
+    expect(edge.send(53)).toBe("two");
   });
 
   test("is beside a TCP port of the same number", () => {
     const tcp = "{ name: tcp, port: 53, protocol: TCP }";
-    const edge = new UdpEdge(gateway(`[${tcp}, ${listener(53)}]`) + udp(["one"]));
-    expect(edge.ask(53)).toBe("one");
+    const edge = new UdpGateway(gateway(`[${tcp}, ${listener(53)}]`) + udp(["one"]));
+    expect(edge.send(53)).toBe("one");
     const { gateways, udpGateways } = edge.world.mesh.client.plane.view?.snapshot ?? {};
     expect([gateways?.length, udpGateways?.length]).toEqual([1, 1]);
   });
@@ -58,42 +58,42 @@ describe("a gateway's UDP port", () => {
       ["name: public, port: 54", "nothing", "one"],
       ["name: public, sectionName: dns-53", "one", "nothing"],
     ] as const) {
-      const edge = new UdpEdge(both + udp(["one"], parent));
-      expect([parent, edge.ask(53), edge.ask(54)]).toEqual([parent, first, second]);
+      const edge = new UdpGateway(both + udp(["one"], parent));
+      expect([parent, edge.send(53), edge.send(54)]).toEqual([parent, first, second]);
     }
   });
 
   test("spreads clients by weight, and a share whose backend is missing is refused", () => {
-    const edge = new UdpEdge(DNS + udp(["one=3", "two=1", "three=0", "nobody=4"]));
+    const edge = new UdpGateway(DNS + udp(["one=3", "two=1", "three=0", "nobody=4"]));
     const counts: Record<string, number> = {};
     for (let fromPort = 1; fromPort <= 800; fromPort++) {
-      const answer = edge.ask(53, { fromPort });
-      counts[answer] = (counts[answer] ?? 0) + 1;
+      const reply = edge.send(53, { fromPort });
+      counts[reply] = (counts[reply] ?? 0) + 1;
     }
     expect(Object.keys(counts).sort()).toEqual(["nothing", "one", "two"]);
-    for (const [answer, share] of [
+    for (const [reply, share] of [
       ["one", 300],
       ["two", 100],
       ["nothing", 400],
     ] as const)
-      expect(Math.abs((counts[answer] ?? 0) - share)).toBeLessThan(60);
+      expect(Math.abs((counts[reply] ?? 0) - share)).toBeLessThan(60);
     expect(warningsOf(edge.world)).toEqual([
       "UDPRoute default/dns: spec.rules[0].backendRefs[3].name means nobody.default.mesh, which does not exist",
     ]);
   });
 
   test("keeps a client at its backend, also when weights change, until it is silent for long", () => {
-    const edge = new UdpEdge(DNS + udp(["one"]), { flowIdleMs: 1_000 });
+    const edge = new UdpGateway(DNS + udp(["one"]), { flowIdleMs: 1_000 });
     for (let i = 0; i < 5; i++) {
-      expect(edge.ask(53)).toBe("one");
+      expect(edge.send(53)).toBe("one");
       edge.pass(700);
     }
     edge.use(DNS + udp(["one=1", "two=1000000"]));
-    expect([edge.ask(53), edge.callers.size]).toEqual(["one", 1]);
+    expect([edge.send(53), edge.callers.size]).toEqual(["one", 1]);
     edge.pass(3_000);
-    expect(edge.ask(53)).toBe("two");
+    expect(edge.send(53)).toBe("two");
     edge.use(DNS + udp(["three"]));
-    expect(edge.ask(53)).toBe("three");
+    expect(edge.send(53)).toBe("three");
   });
 
   test("admits clients by address and port, as AuthorizationPolicies of the gateway's Workload say", () => {
@@ -103,8 +103,8 @@ describe("a gateway's UDP port", () => {
       ["from: [{ source: { ipBlocks: [198.51.100.0/24] } }]", "one", "one", "nothing"],
       ['to: [{ operation: { ports: ["54"] } }]', "nothing", "one", "nothing"],
     ] as const) {
-      const edge = new UdpEdge(routes + only(rule));
-      expect([rule, edge.ask(53), edge.ask(54), edge.ask(53, OTHER)]).toEqual([
+      const edge = new UdpGateway(routes + only(rule));
+      expect([rule, edge.send(53), edge.send(54), edge.send(53, OTHER)]).toEqual([
         ...[rule, first, second, other],
       ]);
     }
@@ -112,12 +112,12 @@ describe("a gateway's UDP port", () => {
 
   test("has policies that name its Gateway, and none for the same port of TCP", () => {
     const tcp = gateway("[{ name: tcp, port: 53, protocol: TCP }]", "", "name: other");
-    for (const [name, answer] of [
+    for (const [name, reply] of [
       ["public", "nothing"],
       ["other", "one"],
     ] as const) {
       const target = `{ group: gateway.networking.k8s.io, kind: Gateway, name: ${name} }`;
-      const edge = new UdpEdge(
+      const edge = new UdpGateway(
         `${DNS + tcp + udp(["one"])}
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -125,29 +125,29 @@ metadata: { name: guard }
 spec: { targetRefs: [${target}], action: DENY, rules: [{}] }
 `,
       );
-      expect([name, edge.ask(53)]).toEqual([name, answer]);
+      expect([name, edge.send(53)]).toEqual([name, reply]);
     }
   });
 
   test("judges each client anew when policies change; a refused one is one decision", () => {
-    const edge = new UdpEdge(DNS + udp(["one"]));
-    expect(edge.ask(53)).toBe("one");
+    const edge = new UdpGateway(DNS + udp(["one"]));
+    expect(edge.send(53)).toBe("one");
     edge.use(DNS + udp(["one"]) + policy("action: DENY, rules: [{}]"));
-    for (let i = 0; i < 5; i++) expect(edge.ask(53)).toBe("nothing");
+    for (let i = 0; i < 5; i++) expect(edge.send(53)).toBe("nothing");
     expect(edge.dropped("denied")).toBe(5);
     expect(edge.world.mesh.client.count("ironmesh_udp_flows_closed_total")).toBe(1);
     edge.use(DNS + udp(["one"]));
-    expect(edge.ask(53)).toBe("one");
+    expect(edge.send(53)).toBe("one");
   });
 
   test("has room for so many clients; the longest silent gives way, and refused clients push out none", () => {
     const blocks = policy("rules: [{ from: [{ source: { ipBlocks: [198.51.100.0/24] } }] }]");
-    const edge = new UdpEdge(DNS + udp(["one"]) + blocks, { flowsMax: 2 });
-    for (const fromPort of [1, 2]) edge.ask(53, { fromPort });
-    for (let fromPort = 1; fromPort < 10; fromPort++) edge.ask(53, { ...OTHER, fromPort });
+    const edge = new UdpGateway(DNS + udp(["one"]) + blocks, { flowsMax: 2 });
+    for (const fromPort of [1, 2]) edge.send(53, { fromPort });
+    for (let fromPort = 1; fromPort < 10; fromPort++) edge.send(53, { ...OTHER, fromPort });
     const closed = () => edge.world.mesh.client.count("ironmesh_udp_flows_closed_total");
     expect(closed()).toBe(0);
-    edge.ask(53, { fromPort: 3 });
+    edge.send(53, { fromPort: 3 });
     expect(closed()).toBe(1);
   });
 
@@ -159,8 +159,8 @@ metadata: { name: few, namespace: istio-system }
 spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: few, requests: 2, per: 60s }] }
 ---
 `;
-    const edge = new UdpEdge(DNS + udp(["one"]) + limit);
-    expect([1, 2, 3, 4].map(() => edge.ask(53))).toEqual(["one", "one", "nothing", "nothing"]);
+    const edge = new UdpGateway(DNS + udp(["one"]) + limit);
+    expect([1, 2, 3, 4].map(() => edge.send(53))).toEqual(["one", "one", "nothing", "nothing"]);
     expect(edge.dropped("rate_limited")).toBe(2);
     edge.pass(120_000);
     expect(edge.world.mesh.client.records()).toEqual([
@@ -169,9 +169,9 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: f
   });
 
   test("has a line in the access log and figures for each client, which has no identity", () => {
-    const edge = new UdpEdge(DNS + udp(["one"]));
-    edge.ask(53);
-    edge.ask(53);
+    const edge = new UdpGateway(DNS + udp(["one"]));
+    edge.send(53);
+    edge.send(53);
     edge.pass(120_000);
     const { client } = edge.world.mesh;
     expect(client.records()).toEqual([
@@ -189,10 +189,10 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: f
   });
 
   test("is not served where clients come by a load balancer's PROXY protocol", () => {
-    const edge = new UdpEdge(DNS + udp(["one"]));
+    const edge = new UdpGateway(DNS + udp(["one"]));
     const agent = "process: { agent: true }";
-    edge.use(DNS + udp(["one"]), EDGE.replace(agent, `${agent}, proxyProtocol: true`));
-    expect(edge.ask(53)).toBe("nothing");
+    edge.use(DNS + udp(["one"]), GATEWAY_WORKLOAD.replace(agent, `${agent}, proxyProtocol: true`));
+    expect(edge.send(53)).toBe("nothing");
     expect(warningsOf(edge.world)).toEqual([
       "Gateway default/public: spec.listeners[0].port is not served by Workload istio-system/edge: it has proxyProtocol, and datagrams have no such header",
     ]);
@@ -207,8 +207,8 @@ metadata: { name: web }
 spec: { hosts: [apps], serviceAccount: web, process: { user: web }, services: [{ name: web, ports: [{ port: 53, protocol: TCP }] }] }
 ---
 `;
-  const edge = new UdpEdge(DNS + web + udp(["web"]));
-  expect(edge.ask(53)).toBe("nothing");
+  const edge = new UdpGateway(DNS + web + udp(["web"]));
+  expect(edge.send(53)).toBe("nothing");
   expect(warningsOf(edge.world)).toEqual([
     "UDPRoute default/dns: spec.rules[0].backendRefs[0].port is 53, no UDP port of the service: none",
   ]);

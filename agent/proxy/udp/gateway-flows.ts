@@ -1,27 +1,27 @@
 // Datagrams of clients from outside, at UDP ports that the agent serves as a gateway. All from one client address and port are a flow: policy is asked
 // when it begins and at each change, and its route leads it to one backend.
-import type { AskedDatagram } from "../../base/net/datagrams.ts";
+import type { DirectDatagram } from "../../base/net/datagrams.ts";
 import { pickDestination, tcpRouteIn } from "../../policy/lookup/match-route.ts";
 import type { Caller } from "../../policy/request-view.ts";
-import { callerOutside } from "../connection/callers.ts";
+import { externalCaller } from "../connection/callers.ts";
 import type { Inbound } from "../context/arrival.ts";
 import { inboundOf } from "../context/gateway-listener.ts";
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { Refused } from "../context/proxy-context.ts";
 import { refusalOf } from "../inbound/tcp.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
-import type { UdpWay } from "./destination.ts";
+import type { UdpPlan } from "./destination.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
-import type { SessionBook } from "./session-pool.ts";
+import type { SessionPool } from "./session-pool.ts";
 import { claimFlow, type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 type Refuse = (reason: DropReason, what: Refused & { readonly address: string }) => undefined;
 
 export class GatewayFlows {
   readonly #udp: UdpContext;
-  readonly #sessions: SessionBook;
+  readonly #sessions: SessionPool;
   readonly #flows: FlowTable<string, GatewayFlow>;
   /** Apart, so that clients whom no policy admits push out no others. */
   readonly #refused: FlowTable<string, RefusedFlow>;
@@ -29,7 +29,7 @@ export class GatewayFlows {
   readonly #refuse: Refuse;
 
   /** `refuse` counts a datagram and notes a decision. */
-  constructor(udp: UdpContext, sessions: SessionBook, refuse: Refuse) {
+  constructor(udp: UdpContext, sessions: SessionPool, refuse: Refuse) {
     this.#udp = udp;
     this.#refuse = refuse;
     this.#sessions = sessions;
@@ -37,43 +37,43 @@ export class GatewayFlows {
     this.#refused = new FlowTable(udp.bounds.flowsMax);
   }
 
-  take(datagram: AskedDatagram): void {
+  take(datagram: DirectDatagram): void {
     const key = datagram.flowKey;
     const flow = this.#flows.get(key) ?? this.#refused.get(key) ?? this.#begin(key, datagram);
     flow?.take(datagram.bytes, datagram.start, datagram.end);
   }
 
-  #begin(key: string, datagram: AskedDatagram): GatewayFlow | RefusedFlow | undefined {
-    const { plane } = this.#udp;
+  #begin(key: string, datagram: DirectDatagram): GatewayFlow | RefusedFlow | undefined {
+    const { proxy } = this.#udp;
     const { from, to } = datagram;
-    const { view } = plane;
-    const inbound = view && servedAt(view, to.port);
+    const { view } = proxy;
+    const inbound = view && gatewayInboundAt(view, to.port);
     const about = { destination: to, address: from.address };
     if (view === undefined) return this.#refuse("no_snapshot", about);
     if (inbound === undefined) return this.#refuse("not_declared", about);
     const caller: Caller = { identity: undefined, address: from.address };
-    if (refusalOf(plane, inbound, caller, undefined, true) !== undefined)
+    if (refusalOf(proxy, inbound, caller, undefined, true) !== undefined)
       return this.#remember(key, "denied");
     const client = view.client(inbound.at.workload);
-    const way = this.#wayOf(client, to.port);
-    if (way === undefined) {
+    const plan = this.#planFor(client, to.port);
+    if (plan === undefined) {
       this.#remember(key, "no_route");
       return this.#refuse("no_route", about);
     }
-    const share = callerOutside(plane.context.shares, { peerAddress: from.address });
+    const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
     if (!claimFlow(this.#udp, share, this.#flows)) return this.#refuse("too_many", about);
-    if (!way.cluster.claimConnection()) {
+    if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, share);
       return this.#refuse("overflow", about);
     }
-    const onward = new OutboundFlow(this.#udp, this.#sessions, client, way, {
+    const onward = new OutboundFlow(this.#udp, this.#sessions, client, plan, {
       ...{ id: this.#sessions.newFlow(), from, original: to, caller: share },
-      outside: {
-        answerer: datagram.answerer(),
-        wayNow: (now, before) => this.#wayOf(now, to.port, before),
+      gatewayClient: {
+        replySender: datagram.replySender(),
+        replan: (now, before) => this.#planFor(now, to.port, before),
       },
     });
-    const limit = new FlowLimit(plane, inbound, caller);
+    const limit = new FlowLimit(proxy, inbound, caller);
     const flow = new GatewayFlow(
       this.#udp,
       { key, port: to.port, caller, as: client.identity },
@@ -92,14 +92,14 @@ export class GatewayFlows {
   }
 
   /** `before`: where the flow goes already, and stays if the route still leads there. */
-  #wayOf(client: ClientView, port: number, before?: UpstreamCluster): UdpWay | undefined {
+  #planFor(client: ClientView, port: number, before?: UpstreamCluster): UdpPlan | undefined {
     const routes = gatewayAt(client.mesh, port)?.routes ?? [];
     const route = tcpRouteIn(routes, "");
     if (route === undefined) return undefined;
     const clusterOf = ({ cluster }: { readonly cluster: number | undefined }) =>
       cluster === undefined ? undefined : client.cluster(cluster);
     const picked = (): UpstreamCluster | undefined => {
-      const chance = this.#udp.plane.deps.random.unit();
+      const chance = this.#udp.proxy.deps.random.unit();
       const destination = pickDestination(route.destinations, chance);
       return destination && clusterOf(destination);
     };
@@ -112,7 +112,7 @@ export class GatewayFlows {
   refresh(view: MeshView): void {
     this.#refused.endAll(); // the next datagram of each is judged anew
     this.#flows.endIf((flow) => {
-      const outcome = flow.refresh(servedAt(view, flow.port));
+      const outcome = flow.refresh(gatewayInboundAt(view, flow.port));
       if (outcome === "refused") this.#remember(flow.key, "denied");
       return outcome !== "goes on";
     });
@@ -134,12 +134,12 @@ export class GatewayFlows {
 const gatewayAt = ({ snapshot }: MeshView, port: number) =>
   snapshot.udpGateways?.find(({ at }) => at.appPort === port);
 
-function servedAt(view: MeshView, port: number): Inbound | undefined {
+function gatewayInboundAt(view: MeshView, port: number): Inbound | undefined {
   const gateway = gatewayAt(view, port);
   return gateway && inboundOf({ view, gateway });
 }
 
-interface Asked {
+interface FlowKey {
   readonly key: string;
   readonly port: number;
   readonly caller: Caller;
@@ -156,13 +156,13 @@ class GatewayFlow implements Flow {
   readonly #as: string;
   readonly #limit: FlowLimit;
 
-  constructor(udp: UdpContext, asked: Asked, limit: FlowLimit, onward: OutboundFlow) {
-    this.key = asked.key;
-    this.port = asked.port;
+  constructor(udp: UdpContext, flowKey: FlowKey, limit: FlowLimit, onward: OutboundFlow) {
+    this.key = flowKey.key;
+    this.port = flowKey.port;
     this.onward = onward;
     this.#udp = udp;
-    this.#caller = asked.caller;
-    this.#as = asked.as;
+    this.#caller = flowKey.caller;
+    this.#as = flowKey.as;
     this.#limit = limit;
   }
 
@@ -174,15 +174,15 @@ class GatewayFlow implements Flow {
   }
 
   take(bytes: Uint8Array, start: number, end: number): void {
-    if (this.#limit.refuses(this.#udp.plane.context.nowMs())) this.#udp.drops.add("rate_limited");
+    if (this.#limit.refuses(this.#udp.proxy.context.nowMs())) this.#udp.drops.add("rate_limited");
     else this.onward.take(bytes, start, end);
   }
 
   refresh(inbound: Inbound | undefined): "goes on" | "refused" | "over" {
     if (inbound === undefined || inbound.workload.identity !== this.#as) return "over";
-    if (refusalOf(this.#udp.plane, inbound, this.#caller, undefined, false) !== undefined)
+    if (refusalOf(this.#udp.proxy, inbound, this.#caller, undefined, false) !== undefined)
       return "refused";
-    this.#limit.follow(inbound);
+    this.#limit.update(inbound);
     return this.onward.refresh() ? "goes on" : "over";
   }
 
@@ -203,7 +203,7 @@ class RefusedFlow implements Flow {
   }
 
   take(): void {
-    this.lastMs = this.#udp.plane.context.nowMs();
+    this.lastMs = this.#udp.proxy.context.nowMs();
     this.#udp.drops.add(this.#reason);
   }
   end(): void {}

@@ -3,7 +3,7 @@
 
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { DatagramSocket } from "../../base/net/datagrams.ts";
-import { watchedIn } from "../../observe/logs/policy-log.ts";
+import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
 import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
 import type { Caller } from "../../policy/request-view.ts";
 import type { Share } from "../connection/caller-shares.ts";
@@ -16,7 +16,7 @@ import {
 } from "../context/arrival.ts";
 import { type Refusal, refusalOf } from "../inbound/tcp.ts";
 import { FlowLimit } from "./flow-limit.ts";
-import { datagramRecord, type FlowTally } from "./flow-record.ts";
+import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
@@ -27,17 +27,17 @@ export interface InboundEnds {
   readonly arrival: Arrival;
   /** Of the caller's agent, or of a caller without one. */
   readonly peerPort: number;
-  answer(bytes: Uint8Array, start: number, end: number): boolean;
+  reply(bytes: Uint8Array, start: number, end: number): boolean;
 }
 
-const nothing = (): FlowTally => ({ receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 });
+const zeroCounters = (): FlowCounters => ({ receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 });
 
 export class InboundFlow implements Flow {
   lastMs: number;
   readonly #udp: UdpContext;
   readonly #ends: InboundEnds;
   #startMs: number;
-  #tally: FlowTally = nothing();
+  #counters: FlowCounters = zeroCounters();
   readonly #family: FlowFamily;
   #inbound: Inbound;
   #refusal: Refusal | undefined;
@@ -51,15 +51,15 @@ export class InboundFlow implements Flow {
     this.#udp = udp;
     this.#inbound = inbound;
     this.#ends = ends;
-    this.#startMs = udp.plane.context.nowMs();
+    this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
     this.#family = inbound.view.flowFamily(
       trafficKey(inbound, ends.caller),
-      () => new FlowFamily(udp.plane.deps.metrics, inboundTraffic(inbound, ends.caller)),
+      () => new FlowFamily(udp.proxy.deps.metrics, inboundTraffic(inbound, ends.caller)),
     );
-    this.#limit = new FlowLimit(udp.plane, inbound, ends.caller);
+    this.#limit = new FlowLimit(udp.proxy, inbound, ends.caller);
     // A refusal ends it for figures and log, as it ends a connection.
-    this.#refusal = refusalOf(udp.plane, inbound, ends.caller, undefined, true);
+    this.#refusal = refusalOf(udp.proxy, inbound, ends.caller, undefined, true);
     if (this.#refusal === undefined) this.#openApp();
     else this.#finish();
   }
@@ -81,7 +81,7 @@ export class InboundFlow implements Flow {
     const fromPort = arrival.is === "plain" ? peerPort : undefined;
     const call = { address, port, from, fromPort, isPublished, isNeighbour };
     const opened = this.#udp.datagrams.callApp(call, {
-      onDatagram: (bytes, start, end) => this.#guard(() => this.#answered(bytes, start, end)),
+      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#onReply(bytes, start, end)),
       onRefused: () => {
         this.#isUnreachable = true;
         this.#udp.drops.add("unreachable");
@@ -96,58 +96,58 @@ export class InboundFlow implements Flow {
   }
 
   take(bytes: Uint8Array, start: number, end: number): void {
-    this.lastMs = this.#udp.plane.context.nowMs();
+    this.lastMs = this.#udp.proxy.context.nowMs();
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
     else if (this.#app?.send(bytes, start, end) === true) {
-      this.#tally.received++;
-      this.#tally.receivedBytes += end - start;
+      this.#counters.received++;
+      this.#counters.receivedBytes += end - start;
       this.#family.received(end - start);
     } else this.#udp.drops.add(this.#app === undefined ? "unreachable" : "not_sent");
   }
 
-  #answered(bytes: Uint8Array, start: number, end: number): void {
-    this.lastMs = this.#udp.plane.context.nowMs();
+  #onReply(bytes: Uint8Array, start: number, end: number): void {
+    this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
-    if (!this.#ends.answer(bytes, start, end)) return; // counted there
-    this.#tally.sent++;
-    this.#tally.sentBytes += end - start;
+    if (!this.#ends.reply(bytes, start, end)) return; // counted there
+    this.#counters.sent++;
+    this.#counters.sentBytes += end - start;
     this.#family.sent(end - start);
   }
 
   /** A new snapshot. */
   refresh(inbound: Inbound): void {
     const [before, now] = [this.#inbound, inbound].map(({ workload }) =>
-      watchedIn(workload.authorization),
+      auditPoliciesKey(workload.authorization),
     );
     this.#inbound = inbound;
-    this.#limit.follow(inbound);
+    this.#limit.update(inbound);
     const wasRefused = this.#refusal !== undefined;
     this.#refusal = refusalOf(
-      this.#udp.plane,
+      this.#udp.proxy,
       inbound,
       this.#ends.caller,
       undefined,
       before !== now,
     );
-    if (wasRefused) this.#beginAnew();
+    if (wasRefused) this.#restart();
     if (this.#refusal === undefined) {
       if (this.#app === undefined) this.#openApp();
     } else if (!wasRefused) this.#finish();
   }
 
-  #beginAnew(): void {
-    this.#startMs = this.#udp.plane.context.nowMs();
-    this.#tally = nothing();
+  #restart(): void {
+    this.#startMs = this.#udp.proxy.context.nowMs();
+    this.#counters = zeroCounters();
     this.#isUnreachable = false;
     this.#limit.decision = undefined;
   }
 
-  #guard(task: () => void): void {
+  #runProtected(task: () => void): void {
     try {
       task();
     } catch (error) {
-      this.#udp.plane.deps.bug(error);
+      this.#udp.proxy.deps.bug(error);
       this.end();
     }
   }
@@ -168,12 +168,12 @@ export class InboundFlow implements Flow {
   }
 
   #log(flags: string): void {
-    const { accessLog, clock } = this.#udp.plane.deps;
+    const { accessLog, clock } = this.#udp.proxy.deps;
     if (!accessLog.wantsEnd(flags, this.#refusal !== undefined)) return;
     const { appAddress, appPort } = this.#inbound.at.port;
     const { arrival, caller, peerPort } = this.#ends;
     const durationMs = clock.nowMs() - this.#startMs;
-    const record = datagramRecord(flags, this.#tally, {
+    const record = datagramRecord(flags, this.#counters, {
       startedAt: clock.wallMs() - durationMs,
       durationMs,
       upstreamHost: `${appAddress}:${appPort}`,

@@ -12,7 +12,7 @@ import {
   sessionKeys,
 } from "../../protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "../connection/callers.ts";
-import { Guarded } from "../connection/error-boundary.ts";
+import { ErrorBoundary } from "../connection/error-boundary.ts";
 import type { Arrival, Inbound } from "../context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
@@ -26,7 +26,7 @@ export interface InboundSessionFacts {
   onOver(session: InboundSession): void;
 }
 
-export class InboundSession extends Guarded {
+export class InboundSession extends ErrorBoundary {
   readonly flows: FlowTable<number, InboundFlow>;
   readonly #udp: UdpContext;
   readonly #stream: Stream;
@@ -36,11 +36,11 @@ export class InboundSession extends Guarded {
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
   #sealed: SealedDatagrams | undefined;
-  #hasAskedToRenew = false;
+  #hasRequestedRenewal = false;
   #isOver = false;
 
   constructor(udp: UdpContext, inbound: Inbound, stream: Stream, facts: InboundSessionFacts) {
-    super(udp.plane.context);
+    super(udp.proxy.context);
     this.#udp = udp;
     this.#inbound = inbound;
     this.#stream = stream;
@@ -67,9 +67,9 @@ export class InboundSession extends Guarded {
   }
 
   #begin(stream: Stream): void {
-    const [word, high = 0, low = 0] = this.#hello;
+    const [message, high = 0, low = 0] = this.#hello;
     const port = high * 256 + low;
-    if (word !== HELLO || port === 0) {
+    if (message !== HELLO || port === 0) {
       this.end();
       return;
     }
@@ -78,23 +78,23 @@ export class InboundSession extends Guarded {
     const keys = sessionKeys(exported, "acceptor", (key) => datagrams.aead(key));
     this.#sealed = new SealedDatagrams(keys);
     const ports = { from: this.#facts.meshPort, to: port };
-    const socket = datagrams.beside(stream, ports, {
-      onDatagram: (bytes, start, end) => this.#guard(() => this.#arrived(bytes, start, end)),
+    const socket = datagrams.connectAlongside(stream, ports, {
+      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
       onRefused: () => drops.add("not_sent"),
       onNotSent: (datagrams) => drops.add("not_sent", datagrams),
     });
     if (typeof socket === "string") {
-      this.#udp.plane.deps.log.warn("no socket for a peer's datagrams", { reason: socket });
+      this.#udp.proxy.deps.log.warn("no socket for a peer's datagrams", { reason: socket });
       this.end();
       return;
     }
     this.#socket = socket;
     this.#limit.cancel();
-    this.#say(READY);
+    this.#sendMessage(READY);
   }
 
-  #say(word: number): void {
-    if (this.#stream.write(Uint8Array.of(word), 0, 1) !== 1) this.end();
+  #sendMessage(message: number): void {
+    if (this.#stream.write(Uint8Array.of(message), 0, 1) !== 1) this.end();
   }
 
   #arrived(bytes: Uint8Array, start: number, end: number): void {
@@ -118,13 +118,13 @@ export class InboundSession extends Guarded {
       share,
       arrival: this.arrival,
       peerPort,
-      answer: (bytes, start, end) => this.#answer(id, bytes, start, end),
+      reply: (bytes, start, end) => this.#reply(id, bytes, start, end),
     });
     this.flows.add(id, flow);
     return flow;
   }
 
-  #answer(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
+  #reply(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
     const { drops, datagrams } = this.#udp;
     if (this.#sealed === undefined || this.#socket === undefined) return false;
     if (end - start > SEALED_PAYLOAD_MAX) {
@@ -142,9 +142,9 @@ export class InboundSession extends Guarded {
 
   /** Asks the dialler for new keys. */
   renew(): void {
-    if (this.#isOver || this.#socket === undefined || this.#hasAskedToRenew) return;
-    this.#hasAskedToRenew = true;
-    this.#say(RENEW);
+    if (this.#isOver || this.#socket === undefined || this.#hasRequestedRenewal) return;
+    this.#hasRequestedRenewal = true;
+    this.#sendMessage(RENEW);
   }
 
   /** A new snapshot; undefined: nobody declares that port any more. */
@@ -157,11 +157,11 @@ export class InboundSession extends Guarded {
     for (const flow of this.flows.all()) flow.refresh(inbound);
   }
 
-  #guard(task: () => void): void {
+  #runProtected(task: () => void): void {
     try {
       task();
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
 

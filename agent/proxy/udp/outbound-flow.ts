@@ -1,7 +1,7 @@
 // One local program's datagrams towards one destination: an endpoint chosen once, and answers that seem to come from where it sent to.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
-import type { Answerer, DatagramSocket } from "../../base/net/datagrams.ts";
+import type { DatagramSocket, ReplySender } from "../../base/net/datagrams.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
@@ -12,20 +12,20 @@ import { endpointParty } from "../context/destination.ts";
 import type { ClientView } from "../context/mesh-view.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
-import { type UdpWay, udpWayFor } from "./destination.ts";
+import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
-import { datagramRecord, type FlowTally } from "./flow-record.ts";
+import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
-import { ENDED_WELL } from "./session-messages.ts";
-import type { SessionBook } from "./session-pool.ts";
+import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
+import type { SessionPool } from "./session-pool.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 /** Additions to the flow of a gateway's client. */
-interface OutsideClient {
-  readonly answerer: Answerer;
+interface GatewayClient {
+  readonly replySender: ReplySender;
   /** By a new snapshot, from the cluster that it goes to. */
-  wayNow(client: ClientView, before: UpstreamCluster): UdpWay | undefined;
+  replan(client: ClientView, before: UpstreamCluster): UdpPlan | undefined;
 }
 
 export interface OutboundEnds {
@@ -35,19 +35,19 @@ export interface OutboundEnds {
   /** It is counted for it. */
   readonly caller: Share;
   /** Of a gateway's client. Absent: a program of this host sends. */
-  readonly outside?: OutsideClient;
+  readonly gatewayClient?: GatewayClient;
 }
 
 export class OutboundFlow implements Flow, SessionUser {
   readonly id: number;
   lastMs: number;
   readonly #udp: UdpContext;
-  readonly #sessions: SessionBook;
+  readonly #sessions: SessionPool;
   readonly #ends: OutboundEnds;
-  readonly #answerer: Answerer;
+  readonly #replySender: ReplySender;
   readonly #startMs: number;
   readonly #queue: Uint8Array[] = [];
-  readonly #tally: FlowTally = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
+  readonly #counters: FlowCounters = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
   #client: ClientView;
   #cluster: UpstreamCluster;
   #pinned: Target | undefined;
@@ -65,27 +65,28 @@ export class OutboundFlow implements Flow, SessionUser {
   /** The flow is counted by its maker already, for the agent and at the cluster. */
   constructor(
     udp: UdpContext,
-    sessions: SessionBook,
+    sessions: SessionPool,
     client: ClientView,
-    way: UdpWay,
+    plan: UdpPlan,
     ends: OutboundEnds,
   ) {
     this.id = ends.id;
     this.#udp = udp;
     this.#sessions = sessions;
     this.#client = client;
-    this.#cluster = way.cluster;
-    this.#pinned = way.pinned;
-    this.#route = way.route;
+    this.#cluster = plan.cluster;
+    this.#pinned = plan.pinned;
+    this.#route = plan.route;
     this.#ends = ends;
-    this.#answerer = ends.outside?.answerer ?? udp.datagrams.answerer(ends.original, ends.from);
-    this.#startMs = udp.plane.context.nowMs();
+    this.#replySender =
+      ends.gatewayClient?.replySender ?? udp.datagrams.replySender(ends.original, ends.from);
+    this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
   }
 
   /** From the program, or the gateway's client. */
   take(bytes: Uint8Array, start: number, end: number): void {
-    this.lastMs = this.#udp.plane.context.nowMs();
+    this.lastMs = this.#udp.proxy.context.nowMs();
     this.#target ??= this.#choose();
     if (this.#target === undefined) this.#miss(bytes, start, end);
     else if (this.#target.dialOpaque.is !== "mesh")
@@ -100,19 +101,19 @@ export class OutboundFlow implements Flow, SessionUser {
       return;
     }
     this.#early ??= new EarlyDatagrams(this.#cluster, {
-      nowMs: () => this.#udp.plane.context.nowMs(),
+      nowMs: () => this.#udp.proxy.context.nowMs(),
       keepMs: this.#udp.bounds.dialTimeoutMs,
-      send: (datagram) => this.#guard(() => this.take(datagram, 0, datagram.length)),
+      send: (datagram) => this.#runProtected(() => this.take(datagram, 0, datagram.length)),
       drop: (datagrams) => this.#drop("no_healthy_upstream", datagrams),
     });
-    this.#early.keep(bytes.slice(start, end));
+    this.#early.add(bytes.slice(start, end));
   }
 
   /** Sessions are shared by all programs that come from one address. */
   #fromProgram(dial: MeshTarget): MeshTarget {
     if (this.#dial?.of !== dial) {
-      const { from, outside } = this.#ends;
-      const source = outside || isLoopback(from.address) ? undefined : from.address;
+      const { from, gatewayClient } = this.#ends;
+      const source = gatewayClient || isLoopback(from.address) ? undefined : from.address;
       this.#dial = { of: dial, as: { ...dial, source } };
     }
     return this.#dial.as;
@@ -131,7 +132,7 @@ export class OutboundFlow implements Flow, SessionUser {
       return;
     }
     const by = session.state === "ready" ? session : this.#stillGood;
-    if (by === undefined) this.#keep(session, bytes.slice(start, end));
+    if (by === undefined) this.#enqueue(session, bytes.slice(start, end));
     else if (by.send(this.id, bytes, start, end)) this.#passed(end - start);
   }
 
@@ -151,7 +152,7 @@ export class OutboundFlow implements Flow, SessionUser {
     return before?.state === "retired" && !before.isSpent ? before : undefined;
   }
 
-  #keep(session: OutboundSession, datagram: Uint8Array): void {
+  #enqueue(session: OutboundSession, datagram: Uint8Array): void {
     const { queueMax, queueBytesMax } = this.#udp.bounds;
     if (this.#queue.length >= queueMax) this.#forgetOldest(session);
     if (session.queuedBytes + datagram.length > queueBytesMax) {
@@ -176,14 +177,14 @@ export class OutboundFlow implements Flow, SessionUser {
     }
   }
 
-  answered(bytes: Uint8Array, start: number, end: number): void {
-    this.lastMs = this.#udp.plane.context.nowMs();
-    if (!this.#answerer.send(bytes, start, end)) {
+  onReply(bytes: Uint8Array, start: number, end: number): void {
+    this.lastMs = this.#udp.proxy.context.nowMs();
+    if (!this.#replySender.send(bytes, start, end)) {
       this.#drop("not_sent");
       return;
     }
-    this.#tally.sent++;
-    this.#tally.sentBytes += end - start;
+    this.#counters.sent++;
+    this.#counters.sentBytes += end - start;
     this.#family?.sent(end - start);
   }
 
@@ -193,7 +194,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#session = undefined;
     const queued = this.#queue.splice(0).length;
     if (queued > 0) this.#drop("unreachable", queued);
-    if (ENDED_WELL.includes(code)) this.#leave();
+    if (NORMAL_CLOSE_CODES.includes(code)) this.#leave();
     else this.#fail();
   }
 
@@ -222,7 +223,7 @@ export class OutboundFlow implements Flow, SessionUser {
     const { datagrams } = this.#udp;
     if (this.#plain === undefined) {
       const opened = datagrams.connect(dialOpaque.address, dialOpaque.port, {
-        onDatagram: (answer, from, to) => this.#guard(() => this.answered(answer, from, to)),
+        onDatagram: (reply, from, to) => this.#runProtected(() => this.onReply(reply, from, to)),
         onRefused: () => this.#drop("unreachable"),
         onNotSent: (lost) => this.#drop("not_sent", lost),
       });
@@ -237,11 +238,11 @@ export class OutboundFlow implements Flow, SessionUser {
     else this.#drop("not_sent");
   }
 
-  #guard(task: () => void): void {
+  #runProtected(task: () => void): void {
     try {
       task();
     } catch (error) {
-      this.#udp.plane.deps.bug(error);
+      this.#udp.proxy.deps.bug(error);
       this.end();
     }
   }
@@ -253,8 +254,8 @@ export class OutboundFlow implements Flow, SessionUser {
       this.#family.opened();
       this.#cluster.report(this.#target, "success");
     }
-    this.#tally.received++;
-    this.#tally.receivedBytes += bytes;
+    this.#counters.received++;
+    this.#counters.receivedBytes += bytes;
     this.#family.received(bytes);
   }
 
@@ -264,28 +265,28 @@ export class OutboundFlow implements Flow, SessionUser {
 
   /** A new snapshot. False: nobody declares its destination any more, or other limits have no room. */
   refresh(): boolean {
-    const { view } = this.#udp.plane;
+    const { view } = this.#udp.proxy;
     if (view === undefined) return false;
     this.#client = view.clientOf(this.#client);
-    const { original, outside } = this.#ends;
-    const way = outside
-      ? outside.wayNow(this.#client, this.#cluster)
-      : udpWayFor(this.#udp.plane, this.#client, original);
-    if (way === undefined) return false;
-    this.#pinned = way.pinned;
-    this.#route = way.route;
-    if (way.cluster !== this.#cluster) {
-      if (!way.cluster.claimConnection()) return false;
+    const { original, gatewayClient } = this.#ends;
+    const plan = gatewayClient
+      ? gatewayClient.replan(this.#client, this.#cluster)
+      : udpPlanFor(this.#udp.proxy, this.#client, original);
+    if (plan === undefined) return false;
+    this.#pinned = plan.pinned;
+    this.#route = plan.route;
+    if (plan.cluster !== this.#cluster) {
+      if (!plan.cluster.claimConnection()) return false;
       this.#cluster.releaseConnection();
-      this.#cluster = way.cluster;
+      this.#cluster = plan.cluster;
       this.#leave();
       return true;
     }
-    this.#followTarget();
+    this.#updateTarget();
     return true;
   }
 
-  #followTarget(): void {
+  #updateTarget(): void {
     let target = this.#target;
     while (target?.successor !== undefined) target = target.successor;
     if (target === undefined || target.isGone || this.#belongsElsewhere(target)) this.#leave();
@@ -301,7 +302,7 @@ export class OutboundFlow implements Flow, SessionUser {
   hostsChanged(): void {
     const target = this.#target;
     if (target === undefined) return;
-    if (this.#cluster.isHopeless(target) || this.#belongsElsewhere(target)) this.#leave();
+    if (this.#cluster.shouldFailOver(target) || this.#belongsElsewhere(target)) this.#leave();
   }
 
   /** `limited`: the decision of a RateLimit that had no room for some datagrams. */
@@ -314,10 +315,10 @@ export class OutboundFlow implements Flow, SessionUser {
     releaseFlow(this.#udp, this.#ends.caller);
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";
     this.#family?.closed(flags);
-    const { accessLog, clock } = this.#udp.plane.deps;
+    const { accessLog, clock } = this.#udp.proxy.deps;
     if (!accessLog.wantsEnd(flags)) return;
-    const { from, original, outside } = this.#ends;
-    const record = datagramRecord(flags, this.#tally, {
+    const { from, original, gatewayClient } = this.#ends;
+    const record = datagramRecord(flags, this.#counters, {
       startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
       durationMs: clock.nowMs() - this.#startMs,
       upstreamHost: target?.endpoint.id,
@@ -326,7 +327,7 @@ export class OutboundFlow implements Flow, SessionUser {
       details: undefined,
       decision: limited,
       downstreamAddress: `${from.address}:${from.port}`,
-      downstreamIdentity: outside === undefined ? this.#client.identity : undefined,
+      downstreamIdentity: gatewayClient === undefined ? this.#client.identity : undefined,
       localAddress: `${original.address}:${original.port}`,
       serverName: undefined,
     });
@@ -336,7 +337,7 @@ export class OutboundFlow implements Flow, SessionUser {
 }
 
 function familyOf(
-  { plane }: UdpContext,
+  { proxy }: UdpContext,
   client: ClientView,
   cluster: UpstreamCluster,
   target: Target,
@@ -344,7 +345,7 @@ function familyOf(
   target.flowFamilies ??= new CallerFamilies();
   return (
     target.flowFamilies.get(client.party) ??
-    target.flowFamilies.add(new FlowFamily(plane.deps.metrics, trafficOf(client, cluster, target)))
+    target.flowFamilies.add(new FlowFamily(proxy.deps.metrics, trafficOf(client, cluster, target)))
   );
 }
 

@@ -13,7 +13,7 @@ import {
   SealedDatagrams,
   sessionKeys,
 } from "../../protocol/mesh/datagram-cipher.ts";
-import { Guarded } from "../connection/error-boundary.ts";
+import { ErrorBoundary } from "../connection/error-boundary.ts";
 import { EXPORTER_LABEL, HELLO, READY, RENEW } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
@@ -21,12 +21,12 @@ export interface SessionUser {
   /** Unique among the thread's flows. */
   readonly id: number;
   ready(): void;
-  answered(bytes: Uint8Array, start: number, end: number): void;
+  onReply(bytes: Uint8Array, start: number, end: number): void;
   /** The session is over. */
   lost(code: string): void;
 }
 
-export class OutboundSession extends Guarded {
+export class OutboundSession extends ErrorBoundary {
   readonly as: string;
   readonly users = new Map<number, SessionUser>();
   /** Bytes that its flows keep for it. */
@@ -42,7 +42,7 @@ export class OutboundSession extends Guarded {
   #sealed: SealedDatagrams | undefined;
 
   constructor(udp: UdpContext, target: MeshTarget, onOver: (code: string) => void) {
-    super(udp.plane.context);
+    super(udp.proxy.context);
     this.#udp = udp;
     this.#target = target;
     this.as = target.as;
@@ -94,8 +94,8 @@ export class OutboundSession extends Guarded {
     const keys = sessionKeys(exported, "dialler", (key) => datagrams.aead(key));
     this.#sealed = new SealedDatagrams(keys);
     const ports = { from: undefined, to: this.#target.port };
-    const socket = datagrams.beside(stream, ports, {
-      onDatagram: (bytes, start, end) => this.#guard(() => this.#arrived(bytes, start, end)),
+    const socket = datagrams.connectAlongside(stream, ports, {
+      onDatagram: (bytes, start, end) => this.#runProtected(() => this.#arrived(bytes, start, end)),
       onRefused: () => this.#udp.drops.add("not_sent"),
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
     });
@@ -131,14 +131,14 @@ export class OutboundSession extends Guarded {
     }
     const user = this.users.get(this.#sealed?.flow ?? 0);
     if (user === undefined) this.#udp.drops.add("no_flow");
-    else user.answered(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
+    else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
   }
 
-  #guard(task: () => void): void {
+  #runProtected(task: () => void): void {
     try {
       task();
     } catch (error) {
-      this.fell(error);
+      this.onInternalError(error);
     }
   }
 

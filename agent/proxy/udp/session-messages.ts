@@ -10,6 +10,6 @@ export const READY = 1;
 export const RENEW = 2;
 export const HELLO_BYTES = 3;
 /** How a session ends by nobody's failure. */
-export const ENDED_WELL: readonly string[] = ["ended", "closed", "retired"];
+export const NORMAL_CLOSE_CODES: readonly string[] = ["ended", "closed", "retired"];
 /** RFC 5705 4: a label of our own. */
 export const EXPORTER_LABEL = "EXPORTER-ironmesh-datagrams-1";

@@ -2,10 +2,10 @@
 import type { MeshTarget } from "../../base/net/net.ts";
 import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
 import { OutboundSession } from "./outbound-session.ts";
-import { ENDED_WELL } from "./session-messages.ts";
+import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
-export class SessionBook {
+export class SessionPool {
   readonly #udp: UdpContext;
   readonly #sessions = new Map<string, OutboundSession>();
   /** Until when a target that failed is left alone. */
@@ -30,15 +30,15 @@ export class SessionBook {
     const known = this.#sessions.get(key);
     if (known !== undefined && known.state !== "retired" && !known.isSpent) return known;
     known?.retire();
-    const nowMs = this.#udp.plane.context.nowMs();
+    const nowMs = this.#udp.proxy.context.nowMs();
     const failedUntilMs = this.#failedUntilMs.get(key);
     if (failedUntilMs !== undefined && nowMs < failedUntilMs) return undefined;
     this.#failedUntilMs.delete(key);
     const made = new OutboundSession(this.#udp, { ...dial, alpn: ALPN_DATAGRAMS }, (code) => {
       if (this.#sessions.get(key) === made) this.#sessions.delete(key);
-      if (ENDED_WELL.includes(code)) return;
-      this.#udp.plane.context.countConnectFailure(code);
-      this.#failedUntilMs.set(key, this.#udp.plane.context.nowMs() + this.#udp.bounds.redialMs);
+      if (NORMAL_CLOSE_CODES.includes(code)) return;
+      this.#udp.proxy.context.countConnectFailure(code);
+      this.#failedUntilMs.set(key, this.#udp.proxy.context.nowMs() + this.#udp.bounds.redialMs);
     });
     this.#sessions.set(key, made);
     return made;

@@ -2,7 +2,7 @@
 import type { DatagramNetwork } from "../../base/net/datagrams.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
 import type { Share } from "../connection/caller-shares.ts";
-import type { Plane } from "../context/proxy-context.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 
 /** docs/reference/limits.md names them. */
 export interface UdpBounds {
@@ -72,17 +72,17 @@ export type DropReason =
   | "no_flow";
 
 export class Drops {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #counters = new Map<DropReason, Counter>();
 
-  constructor(plane: Plane) {
-    this.#plane = plane;
+  constructor(proxy: ProxyContext) {
+    this.#proxy = proxy;
   }
 
   add(reason: DropReason, datagrams = 1): void {
     let counter = this.#counters.get(reason);
     if (counter === undefined) {
-      counter = this.#plane.deps.metrics.counter("ironmesh_udp_dropped_total", { reason });
+      counter = this.#proxy.deps.metrics.counter("ironmesh_udp_dropped_total", { reason });
       this.#counters.set(reason, counter);
     }
     counter.add(datagrams);
@@ -90,7 +90,7 @@ export class Drops {
 }
 
 export interface UdpContext {
-  readonly plane: Plane;
+  readonly proxy: ProxyContext;
   readonly datagrams: DatagramNetwork;
   readonly drops: Drops;
   readonly bounds: UdpBounds;
@@ -98,12 +98,12 @@ export interface UdpContext {
 
 /** One more flow of those connections that the agent may have. A caller that may have no more gives up one of its own in `table`. */
 export function claimFlow(
-  { plane }: UdpContext,
+  { proxy }: UdpContext,
   caller: Share,
   table: { endOne(): boolean },
 ): boolean {
-  const { shares } = plane.context;
+  const { shares } = proxy.context;
   return shares.enter(caller) || (table.endOne() && shares.enter(caller));
 }
-export const releaseFlow = ({ plane }: UdpContext, caller: Share): void =>
-  plane.context.shares.leave(caller);
+export const releaseFlow = ({ proxy }: UdpContext, caller: Share): void =>
+  proxy.context.shares.leave(caller);

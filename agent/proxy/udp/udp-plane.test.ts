@@ -9,10 +9,10 @@ import { UDP_BOUNDS } from "./udp-context.ts";
 describe("a flow", () => {
   test("carries each datagram as one, answers come from where it was sent to, and its end is one line at both ends", () => {
     const mesh = new UdpMesh();
-    for (const text of ["one", "", "three"]) mesh.say(text);
+    for (const text of ["one", "", "three"]) mesh.send(text);
     mesh.settle();
     expect(mesh.texts()).toEqual(["one", "", "three"]);
-    expect(mesh.atClient.answers).toEqual(
+    expect(mesh.atClient.replies).toEqual(
       ["one", "", "three"].map((text) => `${VIP}:80 re ${text}`),
     );
     const onWire = mesh.cable.sent.filter(({ path }) => path.includes(":15008"));
@@ -39,11 +39,11 @@ describe("a flow", () => {
   test("goes on while somebody speaks, ends when nobody does, and the app sees another one then", () => {
     const mesh = new UdpMesh({ flowIdleMs: 1_000 });
     for (let i = 0; i < 8; i++) {
-      mesh.say("still");
+      mesh.send("still");
       mesh.settle(700);
     }
     mesh.settle(3_000);
-    mesh.say("anew");
+    mesh.send("anew");
     mesh.settle();
     const ports = mesh.atApp.map((line) => line.split(" ")[0]);
     expect(new Set(ports.slice(0, 8)).size).toBe(1);
@@ -52,7 +52,7 @@ describe("a flow", () => {
 
   test("keeps the newest datagrams while its session is dialled, and counts what it had to drop", () => {
     const mesh = new UdpMesh({ queueMax: 4 });
-    for (let i = 0; i < 10; i++) mesh.say(`${i}`);
+    for (let i = 0; i < 10; i++) mesh.send(`${i}`);
     mesh.settle();
     expect(mesh.texts()).toEqual(["6", "7", "8", "9"]);
     expect(mesh.dropped("queue_full")).toBe(6);
@@ -61,7 +61,7 @@ describe("a flow", () => {
   test("gives its place to a new one when its workload has as many as it may", () => {
     const mesh = new UdpMesh({ flowsMax: 2 });
     for (const port of [1, 2, 3]) {
-      mesh.say("x", port);
+      mesh.send("x", port);
       mesh.settle();
     }
     expect(mesh.client.count("ironmesh_udp_flows_opened_total")).toBe(3);
@@ -72,7 +72,7 @@ describe("a flow", () => {
     const mesh = new UdpMesh();
     mesh.declare(DENIED);
     for (let i = 0; i < 5; i++) {
-      mesh.say("please");
+      mesh.send("please");
       mesh.settle();
     }
     expect(mesh.atApp).toEqual([]);
@@ -81,11 +81,11 @@ describe("a flow", () => {
       expect.objectContaining({ protocol: "UDP", decision_id: expect.any(String) }),
     ]);
     mesh.declare();
-    mesh.say("thanks");
+    mesh.send("thanks");
     mesh.settle();
     expect(mesh.texts()).toEqual(["thanks"]);
     mesh.declare(DENIED);
-    mesh.say("again");
+    mesh.send("again");
     mesh.settle();
     expect(mesh.texts()).toEqual(["thanks"]);
     expect(mesh.server.records()).toHaveLength(2);
@@ -94,22 +94,22 @@ describe("a flow", () => {
   test("to a mesh endpoint is dropped and counted where nothing can be sealed, and the endpoint is not to blame", () => {
     const mesh = new UdpMesh();
     mesh.atClient.canSeal = false;
-    for (let i = 0; i < 20; i++) mesh.say("secret");
+    for (let i = 0; i < 20; i++) mesh.send("secret");
     mesh.settle();
     expect([mesh.texts(), mesh.sessions, mesh.dropped("cannot_seal")]).toEqual([[], 0, 20]);
     mesh.atClient.canSeal = true;
-    mesh.say("sealed");
+    mesh.send("sealed");
     mesh.settle();
     expect(mesh.texts()).toEqual(["sealed"]);
   });
 
   test("ends when nobody declares its destination any more", () => {
     const mesh = new UdpMesh();
-    mesh.say("last");
+    mesh.send("last");
     mesh.settle();
     mesh.swapClient({});
     mesh.caller.swap();
-    mesh.say("nobody's");
+    mesh.send("nobody's");
     mesh.settle();
     expect(mesh.texts()).toEqual(["last"]);
     expect(mesh.dropped("not_declared")).toBe(1);
@@ -120,16 +120,16 @@ describe("a flow", () => {
 describe("a caller without an agent", () => {
   test("is refused by STRICT, and reaches the app from its own address and port under PERMISSIVE", () => {
     const mesh = new UdpMesh();
-    mesh.sayPlain("refused");
+    mesh.sendPlain("refused");
     mesh.settle();
     expect([mesh.atApp, mesh.dropped("plaintext_to_strict")]).toEqual([[], 1]);
     mesh.declare(undefined, undefined, "permissive");
-    for (const text of ["one", "two"]) mesh.sayPlain(text);
+    for (const text of ["one", "two"]) mesh.sendPlain(text);
     mesh.settle();
     expect(mesh.atApp).toEqual(["5000 one", "5000 two"]);
     expect([...mesh.callers]).toEqual(["10.0.0.9:5000"]);
     mesh.declare();
-    mesh.sayPlain("late");
+    mesh.sendPlain("late");
     mesh.settle();
     expect([mesh.atApp.length, mesh.dropped("plaintext_to_strict")]).toEqual([2, 2]);
     expect(mesh.server.records()).toEqual([
@@ -140,7 +140,7 @@ describe("a caller without an agent", () => {
   test("is asked for by the called workload's policy", () => {
     const mesh = new UdpMesh();
     mesh.declare(DENIED, undefined, "permissive");
-    for (const text of ["one", "two"]) mesh.sayPlain(text);
+    for (const text of ["one", "two"]) mesh.sendPlain(text);
     mesh.settle();
     expect([mesh.atApp, mesh.dropped("denied")]).toEqual([[], 2]);
     expect(mesh.server.records()).toEqual([
@@ -158,14 +158,14 @@ describe("a container", () => {
     mesh.swapServer({ workloads: [...workloads, named] });
     mesh.called.swap();
     const from = { address: "172.17.0.2", port: 5_000 };
-    const say = (text: string): void =>
+    const send = (text: string): void =>
       mesh.called.takeContainer(captured(from, { address: "10.0.0.2", port: 8_080 }, text));
     const runs = (name: string): void =>
-      mesh.server.plane.containers.hear({ containers: [[name, from.address]], isLive: true });
-    const heardOf = (source_principal: string): number =>
+      mesh.server.plane.containers.update({ containers: [[name, from.address]], isLive: true });
+    const receivedFrom = (source_principal: string): number =>
       mesh.server.count("ironmesh_udp_received_datagrams_total", { source_principal });
 
-    say("before its name is known");
+    send("before its name is known");
     mesh.settle();
     expect(mesh.atApp).toEqual([]);
     runs("jobs");
@@ -173,21 +173,21 @@ describe("a container", () => {
     expect(mesh.texts()).toEqual(["before its name is known"]);
     expect([...mesh.callers]).toEqual(["172.17.0.2:5000"]);
     runs("other");
-    say("another");
+    send("another");
     mesh.settle();
     expect(mesh.texts()).toEqual(["before its name is known", "another"]);
-    expect(heardOf("spiffe://mesh/ns/default/sa/jobs")).toBe(1);
+    expect(receivedFrom("spiffe://mesh/ns/default/sa/jobs")).toBe(1);
   });
 });
 
 describe("between hosts", () => {
   test("loss and delay of one datagram keep no other waiting, and what comes late is still taken", () => {
     const mesh = new UdpMesh();
-    mesh.say("first");
+    mesh.send("first");
     mesh.settle();
     let count = 0;
     mesh.cable.fate = () => ([false, 150] as const)[count++] ?? true;
-    for (const text of ["lost", "late", "prompt"]) mesh.say(text);
+    for (const text of ["lost", "late", "prompt"]) mesh.send(text);
     mesh.settle(20);
     expect(mesh.texts()).toEqual(["first", "prompt"]);
     mesh.settle();
@@ -196,7 +196,7 @@ describe("between hosts", () => {
 
   test("a datagram that comes twice, is altered, or is of another session, is dropped and counted", () => {
     const mesh = new UdpMesh();
-    mesh.say("once");
+    mesh.send("once");
     mesh.settle();
     const first = mesh.cable.sent.find(({ path }) => path.endsWith(":15008"));
     if (first === undefined) throw new Error("nothing was sent");
@@ -209,10 +209,10 @@ describe("between hosts", () => {
     mesh.settle();
     expect(mesh.texts()).toEqual(["once"]);
     expect([mesh.dropped("replayed"), mesh.dropped("forged")]).toEqual([1, 2]);
-    mesh.caller.renewed(new Set([CLIENT_ID]));
+    mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
     // The first one after it goes by the old keys, and has new ones made.
     for (const text of ["anew", "newer"]) {
-      mesh.say(text);
+      mesh.send(text);
       mesh.settle();
     }
     const path = mesh.cable.sent.findLast((one) => one.path.endsWith(":15008"))?.path ?? "";
@@ -230,12 +230,12 @@ describe("between hosts", () => {
   ] as const)
     test(`keys change with the ${who} certificate, and no datagram is lost for it`, () => {
       const mesh = new UdpMesh();
-      mesh.say("before");
+      mesh.send("before");
       mesh.settle();
       const plane = identity === CLIENT_ID ? mesh.caller : mesh.called;
-      plane.renewed(new Set([identity]));
+      plane.onCertificatesRenewed(new Set([identity]));
       for (let i = 0; i < 20; i++) {
-        mesh.say(`${i}`);
+        mesh.send(`${i}`);
         mesh.settle(2);
       }
       mesh.settle();
@@ -243,7 +243,7 @@ describe("between hosts", () => {
         ["before", ...Array.from({ length: 20 }, (_, i) => `${i}`)].toSorted(),
       );
       expect(mesh.sessions).toBe(2);
-      expect(mesh.atClient.answers).toHaveLength(21);
+      expect(mesh.atClient.replies).toHaveLength(21);
       const ports = (): number =>
         mesh.cable.sockets
           .keys()
@@ -255,11 +255,11 @@ describe("between hosts", () => {
 
   test("a peer that starts anew is dialled anew, and the flow goes on", () => {
     const mesh = new UdpMesh();
-    mesh.say("before");
+    mesh.send("before");
     mesh.settle();
     mesh.called.close();
     mesh.settle();
-    mesh.say("after");
+    mesh.send("after");
     mesh.settle();
     expect(mesh.texts()).toEqual(["before", "after"]);
     expect(mesh.sessions).toBe(2);
@@ -269,7 +269,7 @@ describe("between hosts", () => {
     const mesh = new UdpMesh();
     mesh.server.network.unlisten(15_008);
     for (let i = 0; i < 20; i++) {
-      mesh.say("x");
+      mesh.send("x");
       mesh.settle(10);
     }
     expect(mesh.dropped("unreachable")).toBe(20);
@@ -282,15 +282,15 @@ describe("between hosts", () => {
 describe("a process that hands over to its successor", () => {
   test("where flows are called from, hears the answers that are under way, and ends its flows with their lines", () => {
     const mesh = new UdpMesh();
-    mesh.say("first");
+    mesh.send("first");
     mesh.settle();
     mesh.cable.fate = ({ path }) => (path.includes(":15008>") ? 900 : true);
-    mesh.say("question");
+    mesh.send("question");
     mesh.settle(100);
     mesh.caller.handOver();
-    expect(mesh.atClient.answers).toHaveLength(1);
+    expect(mesh.atClient.replies).toHaveLength(1);
     mesh.settle(1_000);
-    expect(mesh.atClient.answers.at(-1)).toBe(`${VIP}:80 re question`);
+    expect(mesh.atClient.replies.at(-1)).toBe(`${VIP}:80 re question`);
     mesh.settle(UDP_BOUNDS.lingerMs * 2);
     expect(mesh.client.records()).toEqual([
       expect.objectContaining({ datagrams_received: 2, datagrams_sent: 2 }),
@@ -300,14 +300,14 @@ describe("a process that hands over to its successor", () => {
 
   test("where flows are called, loses none: callers speak to it until they have keys with the successor", () => {
     const mesh = new UdpMesh();
-    mesh.say("0");
+    mesh.send("0");
     mesh.settle();
     const before = mesh.called;
     mesh.called = mesh.planeOf(mesh.server, new MemoryDatagrams(mesh.cable, "10.0.0.2"));
     before.handOver();
     const count = 1_000;
     for (let i = 1; i < count; i++) {
-      mesh.say(`${i}`);
+      mesh.send(`${i}`);
       mesh.settle(1);
     }
     mesh.settle(UDP_BOUNDS.lingerMs * 3);
@@ -316,7 +316,7 @@ describe("a process that hands over to its successor", () => {
       Array.from({ length: count }, (_, i) => `${i}`),
     );
     expect(mesh.sessions).toBe(2);
-    expect(mesh.atClient.answers).toHaveLength(count);
+    expect(mesh.atClient.replies).toHaveLength(count);
     expect(mesh.dropped("queue_full") + mesh.dropped("no_flow")).toBe(0);
   });
 });
@@ -340,7 +340,7 @@ describe("a rate limit", () => {
   };
   const flood = (mesh: UdpMesh, from: number, count = 50): number => {
     const before = mesh.atApp.length;
-    for (let i = 0; i < count; i++) mesh.say(`${i}`, from);
+    for (let i = 0; i < count; i++) mesh.send(`${i}`, from);
     mesh.settle(90);
     return mesh.atApp.length - before;
   };
@@ -377,7 +377,7 @@ describe("a rate limit", () => {
 test("at the agent's limit a program's new flows end its own silent ones, and keep no other program out", () => {
   const mesh = new UdpMesh({}, { connectionsMax: 8 });
   for (let port = 1; port <= 20; port++) {
-    mesh.say(`${port}`, port);
+    mesh.send(`${port}`, port);
     mesh.settle(5);
   }
   expect(mesh.texts()).toHaveLength(20);

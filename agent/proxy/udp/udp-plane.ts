@@ -1,19 +1,23 @@
 // One thread's datagrams: those that the redirect brings to its listeners, and the sessions of its peers. It goes by the same snapshot,
 // clusters, policy and counters as connections do (data-plane.ts).
-import { Crowd } from "../../base/fair-set.ts";
-import type { AskedDatagram, CapturedDatagram, DatagramNetwork } from "../../base/net/datagrams.ts";
+import { FairSet } from "../../base/fair-set.ts";
+import type {
+  CapturedDatagram,
+  DatagramNetwork,
+  DirectDatagram,
+} from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
-import { arrivesUnproven, byPeerAuthentication, deniedAt } from "../context/arrival.ts";
-import type { Plane, Refused } from "../context/proxy-context.ts";
-import { arrivalOf, udpInboundFor, udpWayFor } from "./destination.ts";
+import { byPeerAuthentication, deniedAt, violatesStrictMtls } from "../context/arrival.ts";
+import type { ProxyContext, Refused } from "../context/proxy-context.ts";
+import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
 import type { InboundFlow } from "./inbound-flow.ts";
 import { InboundSession } from "./inbound-session.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
-import { OutsiderFlows } from "./plaintext-flows.ts";
-import { SessionBook } from "./session-pool.ts";
+import { PlaintextFlows } from "./plaintext-flows.ts";
+import { SessionPool } from "./session-pool.ts";
 import {
   claimFlow,
   type DropReason,
@@ -37,25 +41,25 @@ export interface UdpPlaneConfig {
 }
 
 export class UdpPlane {
-  readonly #plane: Plane;
+  readonly #proxy: ProxyContext;
   readonly #udp: UdpContext;
   readonly #config: UdpPlaneConfig;
-  readonly #sessions: SessionBook;
+  readonly #sessions: SessionPool;
   /** By the host they come from. */
-  readonly #accepted: Crowd<InboundSession>;
+  readonly #accepted: FairSet<InboundSession>;
   /** By the listener's port: one workload's flows push out its own only. */
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
-  readonly #outsiders: OutsiderFlows;
+  readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
 
-  constructor(config: UdpPlaneConfig, plane: Plane, datagrams: DatagramNetwork) {
+  constructor(config: UdpPlaneConfig, proxy: ProxyContext, datagrams: DatagramNetwork) {
     const bounds = config.bounds ?? UDP_BOUNDS;
-    this.#plane = plane;
+    this.#proxy = proxy;
     this.#config = config;
-    this.#udp = { plane, datagrams, drops: new Drops(plane), bounds };
-    this.#accepted = new Crowd(bounds.acceptedMax);
-    this.#sessions = new SessionBook(this.#udp);
-    this.#outsiders = new OutsiderFlows(this.#udp);
+    this.#udp = { proxy, datagrams, drops: new Drops(proxy), bounds };
+    this.#accepted = new FairSet(bounds.acceptedMax);
+    this.#sessions = new SessionPool(this.#udp);
+    this.#plaintextFlows = new PlaintextFlows(this.#udp);
     this.#gateways = new GatewayFlows(this.#udp, this.#sessions, (reason, what) =>
       this.#refuse(reason, what),
     );
@@ -64,16 +68,16 @@ export class UdpPlane {
 
   #sweepLater(): void {
     const { flowIdleMs } = this.#udp.bounds;
-    const look = this.#plane.context.deadline(() => {
-      const nowMs = this.#plane.context.nowMs();
-      look.set(nowMs + flowIdleMs / SWEEPS);
+    const sweep = this.#proxy.context.deadline(() => {
+      const nowMs = this.#proxy.context.nowMs();
+      sweep.set(nowMs + flowIdleMs / SWEEPS);
       for (const table of this.#flows.values()) table.endIdle(nowMs - flowIdleMs);
       for (const session of this.#accepted.all()) session.flows.endIdle(nowMs - flowIdleMs);
-      this.#outsiders.endIdle(nowMs - flowIdleMs);
+      this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
       this.#sessions.sweep(nowMs);
     });
-    look.set(this.#plane.context.nowMs() + flowIdleMs / SWEEPS);
+    sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
   }
 
   /** A datagram of a local program, by a workload's own listener (index into snapshot.workloads); undefined: a process of none. */
@@ -98,45 +102,45 @@ export class UdpPlane {
     workload: number | undefined,
   ): OutboundFlow | undefined {
     const { from, to: original } = datagram;
-    const { view } = this.#plane;
+    const { view } = this.#proxy;
     if (view === undefined) return this.#refuse("no_snapshot", { destination: original });
-    if (this.#plane.isListener(original.port)) return this.#refuseDialler(datagram);
+    if (this.#proxy.isListener(original.port)) return this.#rejectDirectDatagram(datagram);
     const client = view.client(workload);
     const { identity } = client;
-    const way = udpWayFor(this.#plane, client, original);
+    const plan = udpPlanFor(this.#proxy, client, original);
     const about = { destination: original, identity, address: from.address };
-    if (way === undefined) return this.#refuse("not_declared", about);
-    const caller = callerOfProgram(this.#plane.context.shares, client);
+    if (plan === undefined) return this.#refuse("not_declared", about);
+    const caller = callerOfProgram(this.#proxy.context.shares, client);
     if (!claimFlow(this.#udp, caller, table)) return this.#refuse("too_many", about);
-    if (!way.cluster.claimConnection()) {
+    if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
     }
     const ends = { id: this.#sessions.newFlow(), from, original, caller };
-    const flow = new OutboundFlow(this.#udp, this.#sessions, client, way, ends);
+    const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
     return flow;
   }
 
   /** A plaintext datagram from another host to a UDP port of a workload. */
   takePlain(datagram: CapturedDatagram): void {
-    const flow = this.#outsiders.get(datagram.flowKey) ?? this.#newOutsider(datagram);
+    const flow = this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram);
     flow?.take(datagram.bytes, datagram.start, datagram.end);
   }
 
   /** Of a client from outside, to a port that the agent serves as a gateway. */
-  takeAsked(datagram: AskedDatagram): void {
+  takeGateway(datagram: DirectDatagram): void {
     this.#gateways.take(datagram);
   }
 
   /** Of a container of this host, as Plane.acceptContainer() has connections. */
   takeContainer(datagram: CapturedDatagram): void {
-    const { view, containers } = this.#plane;
+    const { view, containers } = this.#proxy;
     const { address } = datagram.from;
     if (view === undefined || containers.isKnown(view, address)) this.#takeContainer(datagram);
     else {
       const { flowKey, from, to, bytes, start, end } = datagram;
-      const kept = {
+      const copy = {
         flowKey,
         from,
         to,
@@ -144,12 +148,12 @@ export class UdpPlane {
         start: 0,
         end: end - start,
       };
-      containers.wait(address, () => this.#takeContainer(kept));
+      containers.wait(address, () => this.#takeContainer(copy));
     }
   }
 
   #takeContainer(datagram: CapturedDatagram): void {
-    const { view, containers } = this.#plane;
+    const { view, containers } = this.#proxy;
     const workload = view && containers.workloadOf(view, datagram.from.address);
     if (view?.ownPortAt(datagram.to, true) === undefined) {
       // Another container may have the address by now: it then has another table.
@@ -158,31 +162,32 @@ export class UdpPlane {
       return;
     }
     const { identity } = view.client(workload);
-    const known = this.#outsiders.get(datagram.flowKey);
+    const known = this.#plaintextFlows.get(datagram.flowKey);
     if (known !== undefined && known.caller.identity !== identity) known.end();
-    const flow = this.#outsiders.get(datagram.flowKey) ?? this.#newOutsider(datagram, identity);
+    const flow =
+      this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram, identity);
     flow?.take(datagram.bytes, datagram.start, datagram.end);
   }
 
-  #newOutsider(datagram: CapturedDatagram, identity?: string): InboundFlow | undefined {
+  #newPlaintextFlow(datagram: CapturedDatagram, identity?: string): InboundFlow | undefined {
     const { from, to: destination } = datagram;
     const { address } = from;
-    const { view } = this.#plane;
-    if (this.#plane.isListener(destination.port)) return this.#refuseDialler(datagram);
+    const { view } = this.#proxy;
+    if (this.#proxy.isListener(destination.port)) return this.#rejectDirectDatagram(datagram);
     const inbound = view && udpInboundFor(view, { is: "plain", ...destination });
     if (inbound === undefined) return this.#refuse("not_declared", { destination, address });
-    if (arrivesUnproven({ identity, address }, inbound.at.port))
+    if (violatesStrictMtls({ identity, address }, inbound.at.port))
       return this.#refuse("plaintext_to_strict", {
         ...deniedAt(inbound),
         ...byPeerAuthentication(inbound),
         address,
       });
-    const flow = this.#outsiders.begin(datagram, inbound, identity);
+    const flow = this.#plaintextFlows.begin(datagram, inbound, identity);
     return flow ?? this.#refuse("too_many", { destination, address });
   }
 
-  #refuseDialler({ from, to }: CapturedDatagram): undefined {
-    this.#plane.listenerDialled.add();
+  #rejectDirectDatagram({ from, to }: CapturedDatagram): undefined {
+    this.#proxy.directConnections.add();
     return this.#refuse("listener_dialled", { destination: to, address: from.address });
   }
 
@@ -190,7 +195,7 @@ export class UdpPlane {
   #refuse(reason: DropReason, what: Refused & { readonly address?: string }): undefined {
     const { identity, address = "", ...about } = what;
     this.#udp.drops.add(reason);
-    this.#plane.deps.decisions.note({
+    this.#proxy.deps.decisions.record({
       cause: "connection",
       by: reason,
       workload: undefined,
@@ -206,19 +211,19 @@ export class UdpPlane {
   /** A peer's session; stream.mesh is set, its identity proven. */
   acceptMesh(stream: Stream): void {
     const serverName = stream.mesh?.serverName ?? "";
-    const { view } = this.#plane;
+    const { view } = this.#proxy;
     const inbound = view && udpInboundFor(view, arrivalOf(stream));
     const { peerAddress } = stream;
-    const room = this.#accepted.makeRoom(peerAddress, ({ flows }) => flows.size === 0);
-    const isFull = room === "none";
+    const capacity = this.#accepted.admit(peerAddress, ({ flows }) => flows.size === 0);
+    const isFull = capacity === "none";
     if (inbound === undefined || isFull) {
       const reason = inbound !== undefined ? "too_many" : view ? "not_declared" : "no_snapshot";
-      this.#plane.refuse(stream, reason, { destination: { address: serverName, port: 0 } });
+      this.#proxy.refuse(stream, reason, { destination: { address: serverName, port: 0 } });
       return;
     }
-    if (typeof room === "object") {
+    if (typeof capacity === "object") {
       this.#udp.drops.add("too_many");
-      room.ends.end();
+      capacity.evict.end();
     }
     const session = new InboundSession(this.#udp, inbound, stream, {
       meshPort: this.#config.meshPort,
@@ -234,7 +239,7 @@ export class UdpPlane {
 
   /** Call it after Plane.swap(). */
   swap(): void {
-    const { view } = this.#plane;
+    const { view } = this.#proxy;
     if (view === undefined) return;
     const ports = new Set(view.snapshot.workloads.map(({ outboundPort }) => outboundPort));
     for (const [listener, table] of this.#flows) {
@@ -243,12 +248,12 @@ export class UdpPlane {
     }
     for (const session of this.#accepted.all())
       session.refresh(udpInboundFor(view, session.arrival));
-    this.#outsiders.refresh(view);
+    this.#plaintextFlows.refresh(view);
     this.#gateways.refresh(view);
   }
 
   /** Local identities whose certificates were replaced: keys end with them. */
-  renewed(identities: ReadonlySet<string>): void {
+  onCertificatesRenewed(identities: ReadonlySet<string>): void {
     this.#sessions.renew(identities);
     for (const session of this.#accepted.all())
       if (identities.has(session.identity)) session.renew();
@@ -262,7 +267,7 @@ export class UdpPlane {
   /** Another process reads our listeners and accepts sessions from now on. Peers are asked to dial it, and speak by the old keys until
    *  they have; answers under way come to where their questions were sent from. */
   handOver(): void {
-    const { context } = this.#plane;
+    const { context } = this.#proxy;
     this.#sessions.retireAll();
     for (const session of this.#accepted.all()) session.renew();
     const end = context.deadline(() => this.close());
@@ -272,7 +277,7 @@ export class UdpPlane {
   /** Flows end with their log lines; peers and programs begin anew with whoever serves then. */
   close(): void {
     for (const table of this.#flows.values()) table.endAll();
-    this.#outsiders.endAll();
+    this.#plaintextFlows.endAll();
     this.#gateways.endAll();
     this.#sessions.closeAll();
     for (const session of this.#accepted.all()) session.end();

@@ -48,21 +48,21 @@ export const FAILURES = {
     side: "upstream",
     body: "no healthy upstream",
   },
-  outside_denied: {
+  ext_authz_denied: {
     status: 403,
     flag: "UAEX",
     details: "ext_authz_denied",
     side: "policy",
     body: "",
   },
-  outside_failed: {
+  ext_authz_failed: {
     status: 403,
     flag: "UAEX",
     details: "ext_authz_error",
     side: "policy",
     body: "an outside authority decides about this request, and did not",
   },
-  outside_too_long: {
+  ext_authz_too_long: {
     status: 413,
     flag: "-",
     details: "request_payload_too_large",
@@ -90,7 +90,7 @@ export const FAILURES = {
     side: "policy",
     body: `${BEFORE}overflow`,
   },
-  too_many_held: {
+  too_many_paused: {
     status: 503,
     flag: "UO",
     details: "too_many_held_requests",
@@ -125,7 +125,7 @@ export const FAILURES = {
     side: "upstream",
     body: "",
   },
-  upstream_nonsense: {
+  upstream_protocol_error: {
     status: 502,
     flag: "UPE",
     details: "upstream_reset_before_response_started{protocol_error}",
@@ -182,7 +182,7 @@ export const FAILURES = {
     side: "downstream",
     body: "the call's body is no valid base64",
   },
-  downstream_nonsense: {
+  downstream_protocol_error: {
     status: 400,
     flag: "DPE",
     details: "http1.codec_error",
@@ -255,7 +255,7 @@ export const FAILURES = {
 } as const satisfies Record<string, Failure>;
 
 /** An upstream of HTTP/2 cannot be asked for the tunnel that was wanted of it: by the words of agent/protocol/http2/client-virtual-connection.ts. */
-export function unaskable(closed: CloseReason): Failure | undefined {
+export function upgradeFailureOf(closed: CloseReason): Failure | undefined {
   if (closed.is !== "failed") return undefined;
   if (closed.code === "no_tunnels") return FAILURES.upgrade_unsupported;
   return closed.code === "no_websocket" ? FAILURES.websocket_invalid : undefined;
@@ -266,10 +266,10 @@ export const isUnprocessed = (closed: CloseReason): boolean =>
   closed.is === "failed" && closed.code === UNPROCESSED;
 
 /** A client's bytes were refused with that code (agent/protocol/http1/parse-error.ts). */
-export function nonsense(code: number): Failure {
+export function parseFailure(code: number): Failure {
   const { status, reason } = refusalOf(code);
-  return { ...FAILURES.downstream_nonsense, status, body: `${reason}\n` };
+  return { ...FAILURES.downstream_protocol_error, status, body: `${reason}\n` };
 }
 
 /** Flag of a failure that retries could not mend, as Envoy writes both. */
-export const withRetriesSpent = (flag: string): string => `${flag},URX`;
+export const withRetriesExhausted = (flag: string): string => `${flag},URX`;

@@ -46,8 +46,8 @@ export class HashKey {
   newCookie(random: Random): { readonly hash: number; readonly field: string } | undefined {
     const by = this.#by;
     if (by.is !== "cookie" || by.sets === undefined) return undefined;
-    const word = (): string => (random.int32() >>> 0).toString(16).padStart(8, "0");
-    const value = word() + word();
+    const randomHex = (): string => (random.int32() >>> 0).toString(16).padStart(8, "0");
+    const value = randomHex() + randomHex();
     return { hash: keyHash(value), field: `set-cookie: ${by.name}=${value}; ${by.sets}\r\n` };
   }
 }

@@ -5,8 +5,8 @@
 import {
   type CloseReason,
   type DialTarget,
-  EDIT_ROOM,
-  elsewhereOf,
+  EDIT_HEADROOM,
+  fallbackTargetOf,
   type PlainTarget,
   type Stream,
 } from "../../base/net/net.ts";
@@ -20,11 +20,11 @@ import type { ResponseHead } from "../../protocol/http1/head.ts";
 import { InterimAllowance } from "../../protocol/http1/interim.ts";
 import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { readResponseHead } from "../../protocol/http1/read-response.ts";
-import { HeldBytes } from "../buffers/byte-buffer.ts";
-import { Guarded } from "../connection/error-boundary.ts";
+import { ByteBuffer } from "../buffers/byte-buffer.ts";
+import { ErrorBoundary } from "../connection/error-boundary.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import { dialGreeting, type Greets } from "../connection/upstream-preamble.ts";
-import { type Failure, isUnprocessed, unaskable } from "./failure.ts";
+import { dialWithPreamble, type PreambleBytes } from "../connection/upstream-preamble.ts";
+import { type Failure, isUnprocessed, upgradeFailureOf } from "./failure.ts";
 
 /** One endpoint: how it is dialled, and what of it is idle, newest last. */
 export class Target {
@@ -57,18 +57,19 @@ export class Target {
     this.dialHttp = dialHttp;
     this.dialOpaque = dialOpaque;
     const { mesh } = endpoint;
-    const { speaks, tls } = dialHttp.is === "plain" ? dialHttp : ({} as Partial<PlainTarget>);
+    const { wireProtocol: speaks, tls } =
+      dialHttp.is === "plain" ? dialHttp : ({} as Partial<PlainTarget>);
     this.key = `${id} ${mesh?.port} ${mesh?.serverName} ${mesh?.identity} ${speaks}`;
     if (tls !== undefined) this.key += JSON.stringify(tls);
   }
 }
 
 /** Whom a connection serves: what it tells of the request, and of the response. */
-export interface Asker {
+export interface UpstreamListener {
   readonly state: string;
   readonly isHead: boolean;
   readonly isIdempotent: boolean;
-  readonly tries: {
+  readonly attempts: {
     connected(): void;
     connectFailed(code: string): void;
     /** There is room for more of the request. */
@@ -78,7 +79,7 @@ export interface Asker {
     /** Its server has not begun with the request. */
     refused(): void;
     /** Nothing was sent yet, and there are other endpoints now. */
-    dialAnew(): void;
+    redial(): void;
   };
   readonly grpc: {
     watch(head: ResponseHead, body: BodyReader): void;
@@ -96,7 +97,7 @@ export interface Asker {
   forwardBody(bytes: Uint8Array, start: number, end: number): void;
   responseDone(isReusable: boolean): void;
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void;
-  upstreamNonsense(): void;
+  onInvalidResponse(): void;
   giveUp(failure: Failure): void;
 }
 
@@ -110,16 +111,16 @@ interface Pool {
   countActive(target: Target, delta: number): void;
 }
 
-export class HttpUpstream extends Guarded {
+export class HttpUpstream extends ErrorBoundary {
   readonly cluster: Pool;
   stream: Stream;
   #dialled: DialTarget;
-  readonly #said: Greets | undefined;
+  readonly #preamble: PreambleBytes | undefined;
   target: Target;
-  exchange: Asker | undefined;
+  exchange: UpstreamListener | undefined;
   isConnected = false;
   /** Our direction has ended. */
-  hasSaidAll = false;
+  hasHalfClosed = false;
   /** Exchanges it has been given. */
   requests = 0;
   idleSinceMs = 0;
@@ -133,34 +134,34 @@ export class HttpUpstream extends Guarded {
   /** An interim response was passed on. */
   #hasInterim = false;
   /** An unfinished head. */
-  #held: HeldBytes | undefined;
+  #partialHead: ByteBuffer | undefined;
   #isCounted = true;
   /** Undefined: it may live as long as it likes. */
   #lifetime: Deadline | undefined;
   /** It ends with the request at hand. */
-  hasOutlived = false;
+  isExpired = false;
   #isPaused = false;
   #keepAlive = true;
 
   /** Dials. The caller has claimed the connection from the cluster. */
-  constructor(cluster: Pool, target: Target, context: ThreadContext, said?: Greets) {
+  constructor(cluster: Pool, target: Target, context: ThreadContext, preamble?: PreambleBytes) {
     super(context);
-    this.#said = said;
+    this.#preamble = preamble;
     this.cluster = cluster;
     this.target = target;
     this.generation = cluster.generation;
     target.open.add(this);
     const { maxConnectionMs } = cluster.view.limits;
     if (maxConnectionMs !== undefined) {
-      this.#lifetime = context.deadline(() => this.#outlived());
+      this.#lifetime = context.deadline(() => this.#onExpired());
       this.#lifetime.set(context.nowMs() + maxConnectionMs);
     }
     this.#dialled = target.dialHttp;
-    this.stream = dialGreeting(context.deps.network, this.#dialled, said, this);
+    this.stream = dialWithPreamble(context.deps.network, this.#dialled, preamble, this);
   }
 
   /** The exchange's request begins here. */
-  begin(exchange: Asker): void {
+  begin(exchange: UpstreamListener): void {
     this.exchange = exchange;
     this.requests++;
     this.#isInBody = false;
@@ -169,14 +170,14 @@ export class HttpUpstream extends Guarded {
   }
 
   /** A byte of the response has arrived. */
-  get hasAnswered(): boolean {
-    return this.#isInBody || this.#hasInterim || this.#held !== undefined;
+  get hasResponse(): boolean {
+    return this.#isInBody || this.#hasInterim || this.#partialHead !== undefined;
   }
 
   /** What it is on was there before this request, or is open to us before the agent at its other end has seen our certificate
    *  (RFC 8446 2): a pooled connection, one that carries many streams. */
   get wasInUse(): boolean {
-    return this.requests > 1 || this.stream.isCarrierGone === true;
+    return this.requests > 1 || this.stream.isSessionGone === true;
   }
 
   /** No request follows the one at hand. An app that speaks HTTP/2 was told by its end, and would take more for a cancellation, as a server
@@ -184,13 +185,14 @@ export class HttpUpstream extends Guarded {
   endRequests(): void {
     const { dialHttp } = this.target;
     const isPlain = dialHttp.is === "plain";
-    if (this.hasSaidAll || (isPlain && (dialHttp.speaks ?? dialHttp.tls) !== undefined)) return;
-    this.hasSaidAll = true;
+    if (this.hasHalfClosed || (isPlain && (dialHttp.wireProtocol ?? dialHttp.tls) !== undefined))
+      return;
+    this.hasHalfClosed = true;
     this.stream.endWrite();
   }
 
-  #outlived(): void {
-    this.hasOutlived = true;
+  #onExpired(): void {
+    this.isExpired = true;
     if (this.exchange !== undefined || !this.#isCounted) return;
     this.cluster.forget(this);
     this.close();
@@ -220,21 +222,21 @@ export class HttpUpstream extends Guarded {
     if (exchange === undefined) {
       this.cluster.forget(this);
       this.close();
-    } else if (!this.isConnected) exchange.tries.connectFailed("host_down");
-    else if (exchange.state !== "responding" && exchange.isIdempotent && !this.hasAnswered) {
+    } else if (!this.isConnected) exchange.attempts.connectFailed("host_down");
+    else if (exchange.state !== "responding" && exchange.isIdempotent && !this.hasResponse) {
       this.isHostDown = true;
-      exchange.tries.lost();
+      exchange.attempts.lost();
     }
   }
 
   /** Its host moved, or stopped serving: a dial would wait for an answer from where nobody is. */
   endpointGone(): void {
-    if (!this.isConnected) this.exchange?.tries.dialAnew();
+    if (!this.isConnected) this.exchange?.attempts.redial();
   }
 
   close(): void {
     this.exchange = undefined;
-    this.#held = undefined;
+    this.#partialHead = undefined;
     this.stream.close();
     this.#uncount();
   }
@@ -243,7 +245,7 @@ export class HttpUpstream extends Guarded {
    *  say, and stops working for nobody. */
   abort(): void {
     this.exchange = undefined;
-    this.#held = undefined;
+    this.#partialHead = undefined;
     this.stream.reset();
     this.#uncount();
   }
@@ -262,7 +264,7 @@ export class HttpUpstream extends Guarded {
 
   protected override opened(): void {
     this.isConnected = true;
-    this.exchange?.tries.connected();
+    this.exchange?.attempts.connected();
   }
 
   protected override received(
@@ -281,19 +283,19 @@ export class HttpUpstream extends Guarded {
       this.#receiveBody(this.exchange, bytes, start, end);
       return;
     }
-    const held = this.#held;
-    if (held === undefined) {
-      this.#receiveHead(this.exchange, bytes, start, end, end + EDIT_ROOM);
+    const partial = this.#partialHead;
+    if (partial === undefined) {
+      this.#receiveHead(this.exchange, bytes, start, end, end + EDIT_HEADROOM);
       return;
     }
-    if (!held.addToHead(bytes, start, end)) return;
-    this.#held = undefined;
-    const joined = held.take();
-    this.#receiveHead(this.exchange, joined, 0, joined.length - EDIT_ROOM, joined.length);
+    if (!partial.addToHead(bytes, start, end)) return;
+    this.#partialHead = undefined;
+    const joined = partial.take();
+    this.#receiveHead(this.exchange, joined, 0, joined.length - EDIT_HEADROOM, joined.length);
   }
 
   #receiveHead(
-    exchange: Asker,
+    exchange: UpstreamListener,
     bytes: Uint8Array,
     start: number,
     end: number,
@@ -305,12 +307,12 @@ export class HttpUpstream extends Guarded {
     for (;;) {
       const headEnd = readResponseHead(head, bytes, at, end, limits, exchange.isHead, false);
       if (headEnd === NEED_MORE) {
-        this.#held = new HeldBytes();
-        this.#held.add(bytes, at, end);
+        this.#partialHead = new ByteBuffer();
+        this.#partialHead.add(bytes, at, end);
         return;
       }
       if (headEnd < 0) {
-        exchange.upstreamNonsense();
+        exchange.onInvalidResponse();
         return;
       }
       if (!head.isInterim) {
@@ -319,7 +321,7 @@ export class HttpUpstream extends Guarded {
       }
       this.#hasInterim = true;
       if (!this.#interim.spend(headEnd - at)) {
-        exchange.upstreamNonsense();
+        exchange.onInvalidResponse();
         return;
       }
       exchange.forwardInterim(bytes, headEnd);
@@ -329,7 +331,7 @@ export class HttpUpstream extends Guarded {
   }
 
   #receiveFinalHead(
-    exchange: Asker,
+    exchange: UpstreamListener,
     bytes: Uint8Array,
     headEnd: number,
     end: number,
@@ -347,7 +349,7 @@ export class HttpUpstream extends Guarded {
     if (!this.#body.isDone && headEnd < end) {
       const scanned = this.#body.scan(bytes, headEnd, end);
       if (scanned < NEED_MORE) {
-        exchange.upstreamNonsense();
+        exchange.onInvalidResponse();
         return;
       }
       stop = scanned === NEED_MORE ? end : scanned;
@@ -359,10 +361,10 @@ export class HttpUpstream extends Guarded {
     else this.#keepAlive = head.keepAlive;
   }
 
-  #receiveBody(exchange: Asker, bytes: Uint8Array, start: number, end: number): void {
+  #receiveBody(exchange: UpstreamListener, bytes: Uint8Array, start: number, end: number): void {
     const scanned = this.#body.scan(bytes, start, end);
     if (scanned < NEED_MORE) {
-      exchange.upstreamNonsense();
+      exchange.onInvalidResponse();
       return;
     }
     const stop = scanned === NEED_MORE ? end : scanned;
@@ -372,7 +374,7 @@ export class HttpUpstream extends Guarded {
     }
   }
 
-  #done(exchange: Asker, isReusable: boolean): void {
+  #done(exchange: UpstreamListener, isReusable: boolean): void {
     exchange.grpc.ended(this.#body);
     exchange.responseDone(isReusable);
   }
@@ -383,7 +385,7 @@ export class HttpUpstream extends Guarded {
   }
 
   protected override writable(): void {
-    this.exchange?.tries.writable();
+    this.exchange?.attempts.writable();
   }
 
   protected override ended(): void {
@@ -392,7 +394,7 @@ export class HttpUpstream extends Guarded {
       this.cluster.forget(this);
       this.close();
     } else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
-    else exchange.tries.lost();
+    else exchange.attempts.lost();
   }
 
   protected override closed(_stream: Stream, reason: CloseReason): void {
@@ -401,30 +403,30 @@ export class HttpUpstream extends Guarded {
     this.#uncount();
     if (reason.is === "connect_failed") this.context.countConnectFailure(reason.code);
     if (exchange === undefined) this.cluster.forget(this);
-    else if (reason.is === "connect_failed") exchange.tries.connectFailed(reason.code);
+    else if (reason.is === "connect_failed") exchange.attempts.connectFailed(reason.code);
     else if (reason.is === "ended" && this.#isInBody && this.#body.end()) {
       exchange.responseDone(false);
-    } else if (isUnprocessed(reason) && !this.hasAnswered) exchange.tries.refused();
-    else if (reason.is === "failed" && reason.code === "EPROTO") exchange.upstreamNonsense();
+    } else if (isUnprocessed(reason) && !this.hasResponse) exchange.attempts.refused();
+    else if (reason.is === "failed" && reason.code === "EPROTO") exchange.onInvalidResponse();
     else {
-      const failure = unaskable(reason);
-      if (failure === undefined) exchange.tries.lost();
+      const failure = upgradeFailureOf(reason);
+      if (failure === undefined) exchange.attempts.lost();
       else exchange.giveUp(failure);
     }
   }
 
   #dialsElsewhere(reason: CloseReason): boolean {
     const next =
-      reason.is === "connect_failed" ? elsewhereOf(this.#dialled, reason.code) : undefined;
+      reason.is === "connect_failed" ? fallbackTargetOf(this.#dialled, reason.code) : undefined;
     if (next === undefined) return false;
     this.#dialled = next;
-    this.stream = dialGreeting(this.context.deps.network, next, this.#said, this);
+    this.stream = dialWithPreamble(this.context.deps.network, next, this.#preamble, this);
     return true;
   }
 
   protected override abandon(): void {
     const { exchange } = this;
-    if (exchange !== undefined) exchange.tries.lost();
+    if (exchange !== undefined) exchange.attempts.lost();
     this.close();
   }
 

@@ -1,19 +1,25 @@
 import { expect, test } from "bun:test";
 import {
+  MESH_ALPN_CONNECT_CHECK,
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
   MESH_ALPN_HTTP,
   MESH_ALPN_OPAQUE,
-  MESH_ALPN_STANDING,
 } from "../../api/session/mesh-wire.ts";
-import { ALPN_DATAGRAMS, ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE, ALPN_STANDING } from "./mesh-alpn.ts";
+import {
+  ALPN_CONNECT_CHECK,
+  ALPN_DATAGRAMS,
+  ALPN_HBONE,
+  ALPN_HTTP,
+  ALPN_OPAQUE,
+} from "./mesh-alpn.ts";
 
 test("the proxy says the words of the mesh wire", () => {
-  expect([ALPN_HTTP, ALPN_OPAQUE, ALPN_DATAGRAMS, ALPN_HBONE, ALPN_STANDING]).toEqual([
+  expect([ALPN_HTTP, ALPN_OPAQUE, ALPN_DATAGRAMS, ALPN_HBONE, ALPN_CONNECT_CHECK]).toEqual([
     MESH_ALPN_HTTP,
     MESH_ALPN_OPAQUE,
     MESH_ALPN_DATAGRAMS,
     MESH_ALPN_HBONE,
-    MESH_ALPN_STANDING,
+    MESH_ALPN_CONNECT_CHECK,
   ]);
 });

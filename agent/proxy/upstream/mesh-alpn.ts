@@ -4,5 +4,5 @@
 export const ALPN_HTTP = "ironmesh/1+http/1.1";
 export const ALPN_OPAQUE = "ironmesh/1+opaque";
 export const ALPN_DATAGRAMS = "ironmesh/1+datagrams";
-export const ALPN_STANDING = "ironmesh/1+standing";
+export const ALPN_CONNECT_CHECK = "ironmesh/1+standing";
 export const ALPN_HBONE = "h2";

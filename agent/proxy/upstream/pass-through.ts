@@ -6,7 +6,7 @@ import { UNLIMITED } from "./upstream-cluster.ts";
 import type { ClusterView } from "./view.ts";
 
 /** Nobody that the mesh knows. */
-export const strangerAt = ({ address, port }: OriginalDestination): Endpoint => ({
+export const unknownEndpointAt = ({ address, port }: OriginalDestination): Endpoint => ({
   id: `${address}:${port}`,
   address,
   port,
@@ -41,6 +41,6 @@ export function passThroughView({ address, port }: OriginalDestination): Cluster
       idleTimeoutMs: 60_000,
     },
     slots: undefined,
-    targets: [new Target(strangerAt(dial), dial, dial)],
+    targets: [new Target(unknownEndpointAt(dial), dial, dial)],
   };
 }

@@ -5,17 +5,17 @@ import { Balancer } from "../../resilience/balancer.ts";
 import { isDown, vouchFor } from "../../resilience/host-health.ts";
 import { LocalityBalancer } from "../../resilience/locality-balancer.ts";
 import { OutlierDetector, type Verdict, verdictOf } from "../../resilience/outlier.ts";
-import { noteRequest, recentRequests } from "../../resilience/recent-requests.ts";
+import { recentRequests, recordRequest } from "../../resilience/recent-requests.ts";
 import { retriesMax } from "../../resilience/retry.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import type { Greets } from "../connection/upstream-preamble.ts";
+import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { HttpUpstream, type Target } from "./http-upstream.ts";
 import type { ClusterView } from "./view.ts";
 
 /** Who waits for a connection to become free. */
 export interface Waiter {
   /** A connection may be had now. */
-  onTurn(): void;
+  onAvailable(): void;
 }
 
 export const UNLIMITED = 2 ** 31 - 1;
@@ -48,7 +48,7 @@ export class UpstreamCluster {
   /** Takes the view of a new snapshot. `view.targets` begin without idle connections. */
   update(view: ClusterView): void {
     const after = new Map(view.targets.map((target) => [target.key, target]));
-    this.#date(view);
+    this.#stampNewTargets(view);
     const gone: Target[] = [];
     for (const old of this.view.targets) {
       const successor = after.get(old.key);
@@ -72,7 +72,7 @@ export class UpstreamCluster {
   }
 
   /** Each began when it first came. */
-  #date({ warmup, targets }: ClusterView): void {
+  #stampNewTargets({ warmup, targets }: ClusterView): void {
     if (warmup === undefined) return;
     const before = new Map(this.view.targets.map((target) => [target.key, target]));
     const nowMs = this.#context.nowMs();
@@ -105,7 +105,7 @@ export class UpstreamCluster {
   }
 
   /** Positions of all targets that are as near to the caller as one of these. */
-  asNearAs(positions: readonly number[]): readonly number[] {
+  withSamePriority(positions: readonly number[]): readonly number[] {
     const { groups = [] } = this.view;
     const found = groups.filter((group) => group.positions.some((at) => positions.includes(at)));
     return groups.flatMap((group) =>
@@ -162,8 +162,8 @@ export class UpstreamCluster {
   }
 
   /** `said`: what it hears before its first request. */
-  dial(target: Target, said?: Greets): HttpUpstream {
-    return new HttpUpstream(this, target, this.#context, said);
+  dial(target: Target, preamble?: PreambleBytes): HttpUpstream {
+    return new HttpUpstream(this, target, this.#context, preamble);
   }
 
   /** Takes a connection back that finished its exchange in order. `keep`: does so instead of the pool, for who alone may use it again. */
@@ -172,9 +172,9 @@ export class UpstreamCluster {
     const isSpent = maxRequestsPerConnection > 0 && upstream.requests >= maxRequestsPerConnection;
     const isOld =
       upstream.generation !== this.generation ||
-      upstream.hasOutlived ||
+      upstream.isExpired ||
       upstream.stream.isRetiring === true ||
-      upstream.hasSaidAll;
+      upstream.hasHalfClosed;
     if (this.isStale || isSpent || isOld || upstream.isEndpointGone || this.#context.isDraining) {
       upstream.close();
       return;
@@ -223,7 +223,7 @@ export class UpstreamCluster {
     if (slots === undefined) return true;
     const shared = this.#context.deps.slots;
     if (shared.hold(slots.requests, 1) <= limits.maxRequests) {
-      if (slots.recent !== undefined) noteRequest(shared, slots.recent, this.#context.nowMs());
+      if (slots.recent !== undefined) recordRequest(shared, slots.recent, this.#context.nowMs());
       return true;
     }
     shared.hold(slots.requests, -1);
@@ -268,7 +268,7 @@ export class UpstreamCluster {
   }
 
   /** Its host is down, and another endpoint's is not. */
-  isHopeless(target: Target): boolean {
+  shouldFailOver(target: Target): boolean {
     return isDown(this.#context.deps.slots, target.endpoint) && this.#hasOtherUp(target);
   }
 
@@ -280,7 +280,7 @@ export class UpstreamCluster {
   /** Some host went down or came back. What waits for one that is down need not wait for its timeout. */
   hostsChanged(): void {
     for (const target of this.view.targets) {
-      if (target.open.size === 0 || !this.isHopeless(target)) continue;
+      if (target.open.size === 0 || !this.shouldFailOver(target)) continue;
       for (const upstream of [...target.open]) upstream.hostDown();
     }
   }
@@ -306,11 +306,11 @@ export class UpstreamCluster {
   #wakeWaiters(): void {
     this.#recheck.cancel();
     // Each looks once; who finds nothing queues again, so this ends.
-    for (let turns = this.#waiters.length; turns > 0; turns--) {
+    for (let remaining = this.#waiters.length; remaining > 0; remaining--) {
       const waiter = this.#waiters.shift();
       if (waiter === undefined) break;
       this.#countWaiter(-1);
-      waiter.onTurn();
+      waiter.onAvailable();
     }
     if (this.#waiters.length > 0) this.#recheck.set(this.#context.nowMs() + RECHECK_MS);
   }

@@ -2,12 +2,12 @@
 import type { Traffic } from "../../observe/metrics/request-metrics.ts";
 import type { Cluster, ClusterLimits, ClusterSlots } from "../../policy/clusters.ts";
 import type { Group } from "../../resilience/localities.ts";
-import type { Greetings } from "../connection/upstream-preamble.ts";
+import type { UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import type { HashKey } from "./hash-key.ts";
 import type { Target } from "./http-upstream.ts";
 
 /** What of a request may change the way in which endpoints without an agent are dialled. */
-export interface Asked {
+export interface RequestVariant {
   /** Lower case, without port. */
   readonly host?: string | undefined;
   readonly isHttp2?: boolean | undefined;
@@ -17,7 +17,7 @@ interface Differs {
   readonly byHost: boolean;
   /** They are asked in what the client speaks. */
   readonly byProtocol: boolean;
-  view(asked: Asked): ClusterView;
+  view(variant: RequestVariant): ClusterView;
 }
 
 export interface ClusterView {
@@ -33,7 +33,7 @@ export interface ClusterView {
   /** Undefined: the caller prefers none. */
   readonly groups?: readonly Group[] | undefined;
   readonly outlier: Cluster["outlier"];
-  readonly greetings?: Greetings | undefined;
+  readonly greetings?: UpstreamPreamble | undefined;
   readonly limits: ClusterLimits;
   /** Undefined for a local app without limits: nothing is counted. */
   readonly slots: ClusterSlots | undefined;
@@ -46,7 +46,7 @@ export interface ClusterView {
   /** Of TLS to servers outside the mesh. Absent: none is dialled. */
   readonly serverName?: string | undefined;
   /** The requests that it is for. Absent: any. */
-  readonly asked?: Asked | undefined;
+  readonly variant?: RequestVariant | undefined;
   /** Requests are carried otherwise by what is asked of. Absent: all are alike. */
   readonly differs?: Differs | undefined;
   /** Host names that targets are the addresses of, and the view anew, as these are known by then. Absent: there are none. */

@@ -1,19 +1,19 @@
 // The redirect on this host: applied whole, compared, removed whole. Nothing here decides what it should be: agent/redirect/plan/plan.ts does.
 import { err, ok, type Result } from "../../base/result.ts";
-import { showCallers } from "../../os/host/fwmark-accept.ts";
+import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import type { AddressPort } from "../plan/input.ts";
 import { withoutHolds } from "../plan/nfqueue.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import { forgetDevices, routeDevices } from "./device-routes.ts";
+import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import { restoreSets } from "./ipset.ts";
 import { endpointElement, iptablesText, setName } from "./iptables.ts";
 import { applyIptables, iptablesDifferences, removeIptables } from "./iptables-kernel.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
 import { applyNft, nftDifferences, removeNft } from "./nft-kernel.ts";
 import { addQueueRule } from "./queue-rule.ts";
-import { kernelRoutes, leadRoutes, plannedRoutes } from "./routes.ts";
+import { kernelRoutes, plannedRoutes, reconcileRoutes } from "./routes.ts";
 
 /** What is applied already, whoever asks: root and the agent's user may use different programs. Otherwise iptables where the
  *  host has it (with ipset) and this user may use it, since that is what its people look at; else nft. */
@@ -28,9 +28,9 @@ export async function chooseBackend(
   const nft = await firstFailure([["nft", "list", "tables"]], runner);
   if (nft === undefined) return ok("nft");
   return err(
-    isNotHere(iptables) && isNotHere(nft)
+    isProgramMissing(iptables) && isProgramMissing(nft)
       ? "the redirect needs iptables and ipset, or nft, and this host has neither: install them (Debian: apt-get install iptables ipset)"
-      : isNotHere(iptables)
+      : isProgramMissing(iptables)
         ? nft
         : iptables,
   );
@@ -41,8 +41,8 @@ async function firstFailure(
   runner: Runner,
 ): Promise<string | undefined> {
   for (const argv of commands) {
-    const ran = await runner.run(argv);
-    if (ran.code !== 0) return failure(argv, ran);
+    const result = await runner.run(argv);
+    if (result.code !== 0) return describeFailure(argv, result);
   }
   return undefined;
 }
@@ -69,60 +69,63 @@ export async function applyRedirect(
   const routesBefore = await kernelRoutes(runner);
   if (!routesBefore.ok) return routesBefore;
   // Routes first: a virtual IP that has a rule but no route is refused by the kernel, one with a route only by its port.
-  const routes = await leadRoutes(plannedRoutes(plan), runner, routesBefore);
+  const routes = await reconcileRoutes(plannedRoutes(plan), runner, routesBefore);
   const rules = routes.ok ? await applyRules(plan, runner) : routes;
   if (routes.ok && rules.ok) {
     const devices = routeDevices(plan.families, runner);
-    const weakness = await showCallers(runner);
+    const weakness = await enableSourcePreservation(runner);
     await devices;
     return ok({ changed: routes.value || rules.value, ...(weakness ? { weakness } : {}) });
   }
   const error = `${rules.ok ? "" : rules.error}${sliceHint(plan)}`;
-  const back = await leadRoutes(routesBefore.value.lines, runner);
+  const back = await reconcileRoutes(routesBefore.value.lines, runner);
   return err(
     back.ok ? error : `${error}; and the routes before it could not be restored: ${back.error}`,
   );
 }
 
 /** What this plan is for a kernel that cannot hold packets. */
-const unheld = (plan: RedirectPlan): RedirectPlan => ({
+const withoutQueue = (plan: RedirectPlan): RedirectPlan => ({
   ...plan,
   chains: withoutHolds(plan.chains),
 });
 
 /** The kernel has no such rule, or may have none: iptables names the extension or the chain, old versions of either program name nothing. */
-const isAboutHolds = (error: string): boolean =>
+const isQueueError = (error: string): boolean =>
   /queue num|NFQUEUE|_HELD|process rule: (No such file|Operation not supp)|line \d+ failed/.test(
     error,
   );
 
 /** Where nft could not. */
-function holdByTarget(plan: RedirectPlan): void {
+function queueByTarget(plan: RedirectPlan): void {
   const [line = ""] = nftChains(plan).find(({ name }) => name === "held")?.lines ?? [];
   const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
   addQueueRule(NFT_TABLE.replace("inet ", ""), "held", comment);
 }
 
 async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {
-  const whole = await leadRules(plan, runner);
-  if (whole.ok || !isAboutHolds(whole.error)) return whole;
-  const rest = await leadRules(unheld(plan), runner);
-  if (rest.ok && plan.backend === "nft") holdByTarget(plan);
+  const whole = await reconcileRules(plan, runner);
+  if (whole.ok || !isQueueError(whole.error)) return whole;
+  const rest = await reconcileRules(withoutQueue(plan), runner);
+  if (rest.ok && plan.backend === "nft") queueByTarget(plan);
   return rest;
 }
 
-async function leadRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {
+async function reconcileRules(
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<boolean, string>> {
   const isNft = plan.backend === "nft";
   const rules = isNft ? await applyNft(plan, runner) : await applyIptables(plan, runner);
   if (!rules.ok || !rules.value) return rules;
   // The host may have changed from one program to the other: what the other one holds of ours would redirect twice.
   const other = isNft ? await removeIptables(runner) : await removeNft(runner);
-  if (other.ok || isNotHere(other.error)) return rules;
+  if (other.ok || isProgramMissing(other.error)) return rules;
   const back = isNft ? await removeNft(runner) : await removeIptables(runner);
   return back.ok ? other : err(`${other.error}; ${back.error}`);
 }
 
-const isNotHere = (error: string): boolean => error.includes("which is not here");
+const isProgramMissing = (error: string): boolean => error.includes("which is not here");
 
 /** The kernel says no more than "invalid argument" when a rule names a cgroup that does not exist. */
 function sliceHint(plan: RedirectPlan): string {
@@ -140,11 +143,11 @@ function sliceHint(plan: RedirectPlan): string {
 export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {
   const problems: string[] = [];
   const iptables = await removeIptables(runner);
-  if (!iptables.ok && !isNotHere(iptables.error)) problems.push(iptables.error);
+  if (!iptables.ok && !isProgramMissing(iptables.error)) problems.push(iptables.error);
   const nft = await removeNft(runner);
-  if (!nft.ok && !isNotHere(nft.error)) problems.push(nft.error);
-  await forgetDevices(runner);
-  const routes = await leadRoutes([], runner);
+  if (!nft.ok && !isProgramMissing(nft.error)) problems.push(nft.error);
+  await removeDeviceRoutes(runner);
+  const routes = await reconcileRoutes([], runner);
   if (!routes.ok) problems.push(routes.error);
   return problems.length === 0 ? ok(undefined) : err(problems.join("; "));
 }
@@ -157,7 +160,7 @@ export async function redirectStatus(
   const compare = plan.backend === "nft" ? nftDifferences : iptablesDifferences;
   const whole = await compare(plan, runner);
   if (!whole.ok) return whole;
-  const rest = whole.value.length === 0 ? whole : await compare(unheld(plan), runner);
+  const rest = whole.value.length === 0 ? whole : await compare(withoutQueue(plan), runner);
   const rules = rest.ok && rest.value.length < whole.value.length ? rest : whole;
   const routes = await kernelRoutes(runner);
   if (!routes.ok) return routes;
@@ -200,6 +203,6 @@ export async function updateEndpoints(
     ...changes.remove.flatMap((e) => [line("add", e), line("delete", e)]),
   ];
   const argv = ["nft", "-f", "-"];
-  const ran = await runner.run(argv, `${text.join("\n")}\n`);
-  return ran.code === 0 ? ok(undefined) : err(failure(argv, ran));
+  const result = await runner.run(argv, `${text.join("\n")}\n`);
+  return result.code === 0 ? ok(undefined) : err(describeFailure(argv, result));
 }

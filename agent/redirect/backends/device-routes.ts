@@ -33,7 +33,7 @@ export async function routeDevices(families: readonly Family[], runner: Runner):
   if (lines.length > 0) await runner.run(["ip", "-force", "-batch", "-"], `${lines.join("\n")}\n`);
 }
 
-export async function forgetDevices(runner: Runner): Promise<void> {
+export async function removeDeviceRoutes(runner: Runner): Promise<void> {
   for (const flag of ["-4", "-6"]) {
     const ours = ["table", `${DNS_TABLE}`, "protocol", `${PROTOCOL}`];
     await runner.run(["ip", flag, "route", "flush", ...ours]); // fails where there is no such table

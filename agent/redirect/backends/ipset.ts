@@ -2,7 +2,7 @@
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { createSets, endpointElement, setName } from "./iptables.ts";
@@ -14,9 +14,9 @@ const byName = (line: string): string => line.replace(/,6:/, ",tcp:").replace(/,
 
 async function ourSets(runner: Runner): Promise<Result<string[], string>> {
   const argv = ["ipset", "list", "-n"];
-  const ran = await runner.run(argv);
-  if (ran.code !== 0) return err(failure(argv, ran));
-  return ok(ran.stdout.split("\n").filter((name) => name.startsWith("ironmesh_")));
+  const result = await runner.run(argv);
+  if (result.code !== 0) return err(describeFailure(argv, result));
+  return ok(result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_")));
 }
 
 /** The commands that lead from the kernel's sets to the planned ones, one element at a time. */
@@ -97,15 +97,15 @@ export async function restoreSets(
   runner: Runner,
 ): Promise<Result<boolean, string>> {
   const argv = ["ipset", "-exist", "restore"];
-  const ran = await runner.run(argv, `${lines.map(byNumber).join("\n")}\n`);
-  return ran.code === 0 ? ok(true) : err(failure(argv, ran));
+  const result = await runner.run(argv, `${lines.map(byNumber).join("\n")}\n`);
+  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
 }
 
 /** Rules that ask them must be gone by now. */
 export async function destroySets(runner: Runner): Promise<Result<void, string>> {
-  const ran = await runner.run(["ipset", "list", "-n"]);
-  if (ran.code === 127) return ok(undefined);
-  const doomed = ran.stdout.split("\n").filter((name) => name.startsWith("ironmesh_"));
+  const result = await runner.run(["ipset", "list", "-n"]);
+  if (result.code === 127) return ok(undefined);
+  const doomed = result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_"));
   if (doomed.length === 0) return ok(undefined);
   const done = await restoreSets(
     doomed.map((name) => `destroy ${name}`),

@@ -2,7 +2,7 @@
 // failure leaves half done is led back to what was.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { applySets, destroySets, setChanges, undoSets } from "./ipset.ts";
@@ -32,8 +32,8 @@ async function stateOf(
   runner: Runner,
 ): Promise<Result<IptablesState, string>> {
   const argv = [program(family, variant, "save")];
-  const ran = await runner.run(argv);
-  return ran.code === 0 ? ok(readState(ran.stdout)) : err(failure(argv, ran));
+  const result = await runner.run(argv);
+  return result.code === 0 ? ok(readState(result.stdout)) : err(describeFailure(argv, result));
 }
 
 async function restore(
@@ -44,8 +44,8 @@ async function restore(
 ): Promise<Result<boolean, string>> {
   if (text === "") return ok(false);
   const argv = [program(family, variant, "restore"), "--noflush", "--wait", LOCK_WAIT_S];
-  const ran = await runner.run(argv, text);
-  return ran.code === 0 ? ok(true) : err(failure(argv, ran));
+  const result = await runner.run(argv, text);
+  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
 }
 
 const wantedOf = (
@@ -62,7 +62,7 @@ const wantedOf = (
       : [],
   );
 
-const leadTo = (wanted: ReadonlyMap<string, TableState>, now: IptablesState): string =>
+const restoreTextFor = (wanted: ReadonlyMap<string, TableState>, now: IptablesState): string =>
   TABLES.map((table) => restoreText(table, wanted.get(table), now.get(table))).join("");
 
 /** True when anything changed. */
@@ -93,7 +93,7 @@ async function applyFamilies(
     if (!now.ok && isNeeded(family, plan)) return now;
     if (!now.ok) continue;
     before.set(family, now.value);
-    const text = leadTo(wantedOf(plan, family, now.value), now.value);
+    const text = restoreTextFor(wantedOf(plan, family, now.value), now.value);
     const done = await restore(family, plan.variant, text, runner);
     if (!done.ok) return done;
     hasChanged ||= done.value;
@@ -110,7 +110,7 @@ async function rollBack(
   for (const [family, was] of before) {
     const now = await stateOf(family, variant, runner);
     if (!now.ok) return now;
-    const done = await restore(family, variant, leadTo(new Map(was), now.value), runner);
+    const done = await restore(family, variant, restoreTextFor(new Map(was), now.value), runner);
     if (!done.ok) return done;
     const made = TABLES.filter((table) => now.value.has(table) && !was.has(table));
     await removeMadeTables(family, made, runner);
@@ -137,14 +137,15 @@ async function removeFamily(
   runner: Runner,
 ): Promise<Result<void, string>> {
   const argv = [program(family, variant, "save")];
-  const ran = await runner.run(argv);
+  const result = await runner.run(argv);
   // Only root may read legacy tables, so only root can have put anything of ours there.
-  const isUnreadable = variant === "legacy" && ran.stderr.includes("_tables_names");
-  if (ran.code === 127 || isUnreadable) return ok(undefined);
+  const isUnreadable = variant === "legacy" && result.stderr.includes("_tables_names");
+  if (result.code === 127 || isUnreadable) return ok(undefined);
   // Without IPv6 in the kernel there is nothing of ours to take away.
-  if (ran.code !== 0) return family === "ip6" ? ok(undefined) : err(failure(argv, ran));
-  const now = readState(ran.stdout);
-  const done = await restore(family, variant, leadTo(new Map(), now), runner);
+  if (result.code !== 0)
+    return family === "ip6" ? ok(undefined) : err(describeFailure(argv, result));
+  const now = readState(result.stdout);
+  const done = await restore(family, variant, restoreTextFor(new Map(), now), runner);
   if (!done.ok) return done;
   const made = TABLES.filter((table) => hasMadeTable(now.get(table)));
   if (variant !== "legacy") await removeMadeTables(family, made, runner);

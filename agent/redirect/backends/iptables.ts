@@ -9,12 +9,12 @@ import {
   CALLERS_MAX,
   CALLERS_SECONDS,
   type Chain,
+  type DynamicSetName,
+  dynamicSetsOf,
   familyOf,
   hex,
   LOOPBACK,
   type Match,
-  type MemoryName,
-  memoriesOf,
   type PortRange,
   type Rule,
   type SetName,
@@ -26,7 +26,7 @@ export const CHAIN_PREFIX = "IRONMESH_";
 export const chainName = (name: string): string => `${CHAIN_PREFIX}${name.toUpperCase()}`;
 export const setName = (set: SetName, family: Family): string => `ironmesh_${set}_${family}`;
 export const TABLES = ["raw", "mangle", "nat", "filter"] as const;
-const memorySet = (set: MemoryName, family: Family): string => `ironmesh_${set}_${family}`;
+const memorySet = (set: DynamicSetName, family: Family): string => `ironmesh_${set}_${family}`;
 export type Table = (typeof TABLES)[number];
 const HOOKS = {
   output: "OUTPUT",
@@ -82,14 +82,14 @@ const chainLines = (chain: Chain, family: Family): string[] =>
 
 function ruleLines(rule: Rule, family: Family): string[] {
   return splitPorts(rule.matches).map((matches) => {
-    const words = [
+    const args = [
       ...matches.map((match) => matchText(match, family)),
       verdictText(rule.verdict, family),
-    ].filter((word) => word !== "");
-    const text = words.join(" ");
-    const at = words.length - 1;
+    ].filter((arg) => arg !== "");
+    const text = args.join(" ");
+    const at = args.length - 1;
     const why = `-m comment --comment "${comment(`${text}${rule.meaning ?? ""}`, rule.why)}"`;
-    return [...words.slice(0, at), why, words[at]].join(" ");
+    return [...args.slice(0, at), why, args[at]].join(" ");
   });
 }
 
@@ -103,15 +103,15 @@ function splitPorts(matches: readonly Match[]): (readonly Match[])[] {
 
 function chunksOf(ports: readonly PortRange[]): PortRange[][] {
   const chunks: PortRange[][] = [];
-  let room = 0;
+  let capacity = 0;
   for (const range of ports) {
     const slots = range[0] === range[1] ? 1 : 2;
-    if (room < slots) {
+    if (capacity < slots) {
       chunks.push([]);
-      room = MULTIPORT_SLOTS;
+      capacity = MULTIPORT_SLOTS;
     }
     chunks.at(-1)?.push(range);
-    room -= slots;
+    capacity -= slots;
   }
   return chunks;
 }
@@ -260,7 +260,7 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
   const up = `create ${setName("up", family)} hash:ip,port family ${inet} timeout 1`;
   const callers = `create ${setName("callers", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
-  const memories = memoriesOf(plan).map(
+  const memories = dynamicSetsOf(plan).map(
     ({ set, seconds }) =>
       `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} maxelem 4096 timeout ${seconds}`,
   );

@@ -4,7 +4,7 @@ import { parseListing } from "../../base/format/nft-listing.ts";
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { readStamp } from "../plan/stamp.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
@@ -41,16 +41,19 @@ export async function readTable(
 }
 
 /** `what`: a table or one set, in nft's words. */
-async function list(runner: Runner, what: string): Promise<Result<TableView | undefined, string>> {
+async function list(
+  runner: Runner,
+  object: string,
+): Promise<Result<TableView | undefined, string>> {
   // Priorities as numbers. `-y` asks for only that, but nft 0.9.0 refuses it.
-  const argv = ["nft", "-n", "list", ...what.split(" ")];
-  const ran = await runner.run(argv);
+  const argv = ["nft", "-n", "list", ...object.split(" ")];
+  const result = await runner.run(argv);
   // A kernel without nf_tables holds no table either.
-  if (ran.code !== 0)
-    return /No such file or directory|Protocol not supported/.test(ran.stderr)
+  if (result.code !== 0)
+    return /No such file or directory|Protocol not supported/.test(result.stderr)
       ? ok(undefined)
-      : err(failure(argv, ran));
-  const listed = parseListing(ran.stdout);
+      : err(describeFailure(argv, result));
+  const listed = parseListing(result.stdout);
   if (!listed.ok) return listed;
   const { isDormant = false, chains = [], sets = [] } = listed.value[0] ?? {};
   return ok({
@@ -129,8 +132,8 @@ export async function applyNft(
     ? endpointText(plan, found)
     : nftText(plan, table.value?.sets);
   const argv = ["nft", "-f", "-"];
-  const ran = await runner.run(argv, text);
-  return ran.code === 0 ? ok(true) : err(failure(argv, ran));
+  const result = await runner.run(argv, text);
+  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
 }
 
 function endpointText(plan: RedirectPlan, differences: readonly string[]): string {
@@ -147,6 +150,6 @@ export async function removeNft(runner: Runner): Promise<Result<void, string>> {
   if (!table.ok) return table;
   if (table.value === undefined) return ok(undefined);
   const argv = ["nft", "delete", "table", ...NFT_TABLE.split(" ")];
-  const ran = await runner.run(argv);
-  return ran.code === 0 ? ok(undefined) : err(failure(argv, ran));
+  const result = await runner.run(argv);
+  return result.code === 0 ? ok(undefined) : err(describeFailure(argv, result));
 }

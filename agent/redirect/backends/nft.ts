@@ -9,13 +9,13 @@ import {
   CALLERS_SECONDS,
   type Chain,
   type ChainName,
+  type DynamicSetName,
+  dynamicSetsOf,
   familyOf,
   type Hook,
   hex,
   LOOPBACK,
   type Match,
-  type MemoryName,
-  memoriesOf,
   type PortRange,
   type Rule,
   type SetName,
@@ -245,14 +245,14 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
   }
 }
 
-const memorySet = (set: MemoryName, family: Family): string => `${set}_${family}`;
+const memorySet = (set: DynamicSetName, family: Family): string => `${set}_${family}`;
 
 const networkText = (family: Family): string =>
   family === "ip" ? "ip saddr & 255.255.255.0" : "ip6 saddr & ffff:ffff:ffff:ffff::";
 
 /** Those that the plan's rules fill. */
 function memoryTexts(plan: RedirectPlan): string[] {
-  const sets = memoriesOf(plan);
+  const sets = dynamicSetsOf(plan);
   return plan.families.flatMap((family) =>
     sets.map(
       ({ set, seconds }) =>

@@ -21,7 +21,7 @@ const kernel = new NetfilterSocket();
 /** At the end of a chain of ours. False: the kernel has neither, or the chain is not there. */
 export function addQueueRule(table: string, chain: string, comment: string): boolean {
   const rule = ruleOf(table, chain, comment).flatMap(encode);
-  return kernel.tell(transaction(message(NEW_RULE, APPENDED, INET, rule))) === 0;
+  return kernel.send(transaction(message(NEW_RULE, APPENDED, INET, rule))) === 0;
 }
 
 const ruleOf = (table: string, chain: string, comment: string): readonly Attribute[] => [

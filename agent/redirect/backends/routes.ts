@@ -1,7 +1,7 @@
 // The redirect's routes and routing rules (ip-route(8), ip-rule(8)), told apart from everybody else's by a protocol number.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import {
   APP_MARK,
   CONTAINER_MARK,
@@ -30,21 +30,21 @@ export function plannedRoutes(plan: RedirectPlan): string[] {
   );
   const marks = plan.marks.map(({ family, is }) => ruleLine(family, `fwmark ${MARKS[is]}`));
   // The kernel refuses to send from loopback to another host before any firewall's rule could mark the packet (EINVAL).
-  const answers = plan.families.flatMap((family) =>
-    plan.loopbackUdpPorts.map((port) => ruleLine(family, answersFrom(LOOPBACK[family], port))),
+  const replies = plan.families.flatMap((family) =>
+    plan.loopbackUdpPorts.map((port) => ruleLine(family, repliesFrom(LOOPBACK[family], port))),
   );
   // What a socket bound to a device sends to a listener of ours: device-routes.ts.
   const bound = plan.families.map((family) => ruleLine(family, `to ${LOOPBACK_RANGE[family]}`));
   const ofContainers = plan.families.flatMap((family) =>
     plan.guard.containerBridges.map((name) => ruleLine(family, fromBridge(name))),
   );
-  return [...routes, ...marks, ...ofContainers, ...answers, ...bound].sort();
+  return [...routes, ...marks, ...ofContainers, ...replies, ...bound].sort();
 }
 
 const LOOPBACK_RANGE: Record<Family, string> = { ip: "127.0.0.0/8", ip6: "::1" };
 const OF_CONTAINERS = `${hex(CONTAINER_MARK)}/${hex(UDP_MASK)}`;
 const fromBridge = (name: string): string => `iif ${name} fwmark ${OF_CONTAINERS}`;
-const answersFrom = (address: string, port: number): string =>
+const repliesFrom = (address: string, port: number): string =>
   `from ${address} ipproto udp sport ${port}`;
 const ruleLine = (family: Family, selector: string): string =>
   `${family} rule ${selector} table ${DNS_TABLE}`;
@@ -68,7 +68,7 @@ interface ListedRule {
 export interface KernelRoutes {
   /** As in plannedRoutes(). A rule that is not at its place also says where it is. */
   readonly lines: readonly string[];
-  readonly places: Readonly<Record<Family, number>>;
+  readonly priorities: Readonly<Record<Family, number>>;
 }
 
 export async function kernelRoutes(runner: Runner): Promise<Result<KernelRoutes, string>> {
@@ -78,13 +78,13 @@ export async function kernelRoutes(runner: Runner): Promise<Result<KernelRoutes,
   if (!ip6.ok) return ip6;
   return ok({
     lines: [...ip.value.lines, ...ip6.value.lines].sort(),
-    places: { ip: ip.value.place, ip6: ip6.value.place },
+    priorities: { ip: ip.value.priority, ip6: ip6.value.priority },
   });
 }
 
 /** Our rules come before everybody else's. The kernel puts a rule without a priority before all that are there: wg-quick(8) and scripts for several
  *  uplinks add such rules, and these would lead our packets out of the host. */
-function placeAmong(rules: readonly ListedRule[]): number {
+function priorityAmong(rules: readonly ListedRule[]): number {
   const others = rules.filter(
     (rule) =>
       rule.priority > 0 &&
@@ -100,7 +100,7 @@ function placeAmong(rules: readonly ListedRule[]): number {
 async function routesOf(
   family: Family,
   runner: Runner,
-): Promise<Result<{ readonly lines: readonly string[]; readonly place: number }, string>> {
+): Promise<Result<{ readonly lines: readonly string[]; readonly priority: number }, string>> {
   const ours = ["route", "show", "table", "all", "proto", `${ROUTE_PROTOCOL}`];
   const [routes, rules] = await Promise.all([
     list<ListedRoute>(runner, family, ours),
@@ -108,16 +108,16 @@ async function routesOf(
   ]);
   if (!routes.ok) return routes;
   if (!rules.ok) return rules;
-  const place = placeAmong(rules.value);
-  const placed = (rule: ListedRule): string[] =>
+  const priority = priorityAmong(rules.value);
+  const withPriority = (rule: ListedRule): string[] =>
     ourRule(family, rule).map((line) =>
-      rule.priority === place ? line : `${line} pref ${rule.priority}`,
+      rule.priority === priority ? line : `${line} pref ${rule.priority}`,
     );
   const lines = [
     ...routes.value.map(({ dst, table }) => `${family} route ${dst} table ${table ?? "main"}`),
-    ...rules.value.flatMap(placed),
+    ...rules.value.flatMap(withPriority),
   ];
-  return ok({ lines, place });
+  return ok({ lines, priority });
 }
 
 function ourRule(family: Family, rule: ListedRule): string[] {
@@ -125,7 +125,7 @@ function ourRule(family: Family, rule: ListedRule): string[] {
   if (table !== `${DNS_TABLE}`) return [];
   if (dst !== undefined)
     return [ruleLine(family, `to ${dst}${dstlen === undefined ? "" : `/${dstlen}`}`)];
-  if (sport !== undefined) return [ruleLine(family, answersFrom(src, sport))];
+  if (sport !== undefined) return [ruleLine(family, repliesFrom(src, sport))];
   const mark = fwmask === undefined ? fwmark : `${fwmark}/${fwmask}`;
   if (iif !== undefined) return [ruleLine(family, `iif ${iif} fwmark ${mark}`)];
   return Object.values(MARKS).some((one) => one === mark)
@@ -136,45 +136,48 @@ function ourRule(family: Family, rule: ListedRule): string[] {
 async function list<T>(
   runner: Runner,
   family: Family,
-  what: readonly string[],
+  args: readonly string[],
 ): Promise<Result<T[], string>> {
-  const argv = ["ip", "-j", FLAG[family], ...what];
-  const ran = await runner.run(argv);
+  const argv = ["ip", "-j", FLAG[family], ...args];
+  const result = await runner.run(argv);
   // A host without IPv6 has no IPv6 tables to list.
-  if (ran.code !== 0)
-    return family === "ip6" && ran.code !== 127 ? ok([]) : err(failure(argv, ran));
-  return ok(ran.stdout.trim() === "" ? [] : (JSON.parse(ran.stdout) as T[]));
+  if (result.code !== 0)
+    return family === "ip6" && result.code !== 127 ? ok([]) : err(describeFailure(argv, result));
+  return ok(result.stdout.trim() === "" ? [] : (JSON.parse(result.stdout) as T[]));
 }
 
 /** Adds what is missing and takes away what is ours and not wanted; true when anything changed. Wanting nothing removes, wanting
  *  what kernelRoutes() said before rolls back. `now`: what it says now. */
-export async function leadRoutes(
+export async function reconcileRoutes(
   wanted: readonly string[],
   runner: Runner,
   now?: Result<KernelRoutes, string>,
 ): Promise<Result<boolean, string>> {
   const found = now ?? (await kernelRoutes(runner));
   if (!found.ok) return found;
-  const { lines, places } = found.value;
+  const { lines, priorities } = found.value;
   const surplus = lines.filter((line, i) => !wanted.includes(line) || lines.indexOf(line) !== i);
   const missing = wanted.filter((line) => !lines.includes(line));
   // A rule that moves is there all the time.
-  for (const argv of [...missing.map((line) => addition(line, places)), ...surplus.map(removal)]) {
-    const ran = await runner.run(argv);
-    if (ran.code !== 0) return err(failure(argv, ran));
+  for (const argv of [
+    ...missing.map((line) => addition(line, priorities)),
+    ...surplus.map(removal),
+  ]) {
+    const result = await runner.run(argv);
+    if (result.code !== 0) return err(describeFailure(argv, result));
   }
   return ok(missing.length + surplus.length > 0);
 }
 
 const PROTOCOL = ["protocol", `${ROUTE_PROTOCOL}`];
 
-function addition(line: string, places: KernelRoutes["places"]): string[] {
+function addition(line: string, priorities: KernelRoutes["priorities"]): string[] {
   const [name, kind, to = "", , table = ""] = line.split(" ");
   const family = name === "ip6" ? "ip6" : "ip";
   const flag = FLAG[family];
   if (kind === "rule") {
-    const place = line.includes(" pref ") ? [] : ["pref", `${places[family]}`];
-    return ["ip", flag, "rule", "add", ...line.split(" ").slice(2), ...place, ...PROTOCOL];
+    const preference = line.includes(" pref ") ? [] : ["pref", `${priorities[family]}`];
+    return ["ip", flag, "rule", "add", ...line.split(" ").slice(2), ...preference, ...PROTOCOL];
   }
   // Programs that dial a virtual IP come from 127.0.0.1; without this they would come from the virtual IP itself.
   const source = family === "ip" && table === "local" ? ["src", "127.0.0.1"] : [];

@@ -16,19 +16,19 @@ import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import {
   applyGuard,
-  type Guarded,
+  type GuardResult,
   guardDifferences,
   narrowGuard,
   removeGuard,
   updateGuard,
 } from "./guard.ts";
-import type { HolderPlace } from "./owner-process.ts";
-import { forgetRemoval, noteRemoval } from "./removal.ts";
+import type { GuardOwnerConfig } from "./owner-process.ts";
+import { clearRemovedMark, markRemoved } from "./removal.ts";
 
-export interface HowGuarded {
+export interface ApplyGuardedOptions {
   /** This very plan, which another program changed: no port left it. */
   readonly isRepair?: boolean;
-  readonly conntrack?: Pick<ConntrackSocket, "forgetUnanswered">;
+  readonly conntrack?: Pick<ConntrackSocket, "deleteUnreplied">;
 }
 
 /** By family: added endpoints minus removed ones. */
@@ -38,26 +38,33 @@ export type Growth = Readonly<Record<Family, number>>;
 export async function applyGuarded(
   plan: RedirectPlan,
   before: RedirectPlan | undefined,
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
-  { isRepair = false, conntrack }: HowGuarded = {},
-): Promise<Result<Guarded & { readonly growth?: Growth }, string>> {
-  forgetRemoval(place);
-  const forget = (): unknown => conntrack?.forgetUnanswered(isGuarded(plan));
+  { isRepair = false, conntrack }: ApplyGuardedOptions = {},
+): Promise<Result<GuardResult & { readonly growth?: Growth }, string>> {
+  clearRemovedMark(guardOwner);
+  const deleteUnreplied = (): unknown => conntrack?.deleteUnreplied(isGuarded(plan));
   if (before !== undefined && isSameButEndpoints(before, plan))
-    return await updateGuarded(endpointChanges(before, plan), plan.backend, place, runner, forget);
-  const narrowed: Result<Guarded, string> = isRepair
+    return await updateGuarded(
+      endpointChanges(before, plan),
+      plan.backend,
+      guardOwner,
+      runner,
+      deleteUnreplied,
+    );
+  const narrowed: Result<GuardResult, string> = isRepair
     ? ok({ hasChanged: false })
-    : await narrowGuard(plan, place, runner);
+    : await narrowGuard(plan, guardOwner, runner);
   if (!narrowed.ok) return narrowed;
   const redirected = await applyRedirect(plan, runner);
   if (!redirected.ok) {
     // What is still redirected is guarded again.
-    if (narrowed.value.hasChanged && before !== undefined) await applyGuard(before, place, runner);
+    if (narrowed.value.hasChanged && before !== undefined)
+      await applyGuard(before, guardOwner, runner);
     return redirected;
   }
-  forget();
-  const guarded = await applyGuard(plan, place, runner);
+  deleteUnreplied();
+  const guarded = await applyGuard(plan, guardOwner, runner);
   if (!guarded.ok) return err(`traffic is redirected, but not guarded: ${guarded.error}`);
   const hasChanged = [narrowed, redirected, guarded].some(({ value }) =>
     "changed" in value ? value.changed : value.hasChanged,
@@ -69,16 +76,16 @@ export async function applyGuarded(
 async function updateGuarded(
   { add, remove }: EndpointChanges,
   backend: RedirectPlan["backend"],
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
-  forget: () => unknown,
-): Promise<Result<Guarded & { readonly growth: Growth }, string>> {
-  const narrowed = await updateGuard("delete", remove, place, runner);
+  deleteUnreplied: () => unknown,
+): Promise<Result<GuardResult & { readonly growth: Growth }, string>> {
+  const narrowed = await updateGuard("delete", remove, guardOwner, runner);
   if (!narrowed.ok) return narrowed;
   const redirected = await updateEndpoints(backend, { add, remove }, runner);
   if (!redirected.ok) return redirected;
-  if (add.length > 0) forget();
-  const guarded = await updateGuard("add", add, place, runner);
+  if (add.length > 0) deleteUnreplied();
+  const guarded = await updateGuard("add", add, guardOwner, runner);
   if (!guarded.ok) return guarded;
   const countIp6 = (some: readonly AddressPort[]): number =>
     some.filter(([address]) => isIpv6Text(address)).length;
@@ -100,11 +107,11 @@ interface EndpointChanges {
 }
 
 export async function removeGuarded(
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<void, string>> {
-  noteRemoval(place);
-  const guard = await removeGuard(place, runner);
+  markRemoved(guardOwner);
+  const guard = await removeGuard(guardOwner, runner);
   const redirect = await removeRedirect(runner);
   if (guard.ok || !redirect.ok) return redirect;
   return guard;

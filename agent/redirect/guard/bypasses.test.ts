@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { Runner } from "../../os/process/exec.ts";
-import { cutBypasses, findBypasses } from "./bypasses.ts";
+import { findBypasses, resetBypasses } from "./bypasses.ts";
 
 const AGENT = 54_242;
 const SS = `
@@ -22,7 +22,7 @@ test("callers who were connected before are found, and neither the agent nor wha
     { app: "[fe80::1]:9080", caller: "[fe80::2]:55732" },
   ]);
   const taken = ["127.0.0.1 9080", "fe80::1 9080"];
-  expect(findBypasses(SS, { ports: [9080], taken }, AGENT)).toEqual([
+  expect(findBypasses(SS, { ports: [9080], portConflicts: taken }, AGENT)).toEqual([
     { app: "[::ffff:10.9.0.1]:9080", caller: "[::ffff:10.9.0.2]:58008" },
   ]);
   expect(findBypasses("", { ports: [9080] }, AGENT)).toEqual([]);
@@ -56,7 +56,7 @@ test("connections that the agent opens while ss reads are neither reset nor repo
     const lines = flags === "-HKtn" ? [] : [LISTENER, ...(lists.shift() ?? [])];
     return { code: 0, stdout: lines.join("\n"), stderr: "" };
   };
-  const done = await cutBypasses({ ports: [9080] }, AGENT, { run } as Runner);
+  const done = await resetBypasses({ ports: [9080] }, AGENT, { run } as Runner);
   expect(resets).toEqual(["( ( src [::ffff:10.9.0.1]:9080 and dst [::ffff:10.9.0.2]:2000 ) )"]);
   expect(done).toEqual({ ok: true, value: { cut: 1, left: [] } });
 });

@@ -2,10 +2,10 @@
 // table of sockets is the list of its exceptions, and each ends with its connection.
 
 import { unmapped } from "../../base/net/ip-text.ts";
-import { placeText } from "../../base/net/listen-address.ts";
+import { formatListenAddress } from "../../base/net/listen-address.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 
 export interface Bypass {
   /** The app's end and the caller's, as ss(8) writes them: `10.0.0.1:9080`, `[fd00::1]:9080`. */
@@ -29,16 +29,16 @@ export interface SocketLine {
 }
 
 /** Which ones count. */
-export interface Guarded {
+export interface GuardedPorts {
   readonly ports: readonly number[];
   /** Where other programs have them (agent/base/net/listen-address.ts). */
-  readonly taken?: readonly string[] | undefined;
+  readonly portConflicts?: readonly string[] | undefined;
 }
 
 /** Of all sockets that ss lists. The agent's own connections are no bypasses. A local caller that has closed its end may be the agent. */
 export function findBypasses(
   listed: string,
-  { ports, taken = [] }: Guarded,
+  { ports, portConflicts = [] }: GuardedPorts,
   agentUid: number,
 ): readonly Bypass[] {
   const sockets = readSockets(listed);
@@ -55,7 +55,7 @@ export function findBypasses(
       const port = portOf(local);
       // Nobody serves the port: it is the near end of a connection that this host made.
       if (isListening || !ports.includes(port) || !served.has(port)) return false;
-      if (taken.includes(placeText(addressOf(local), port))) return false;
+      if (portConflicts.includes(formatListenAddress(addressOf(local), port))) return false;
       return !ofAgent.has(`${unmapped(peer)} ${unmapped(local)}`);
     })
     .map(({ local, peer }) => ({ app: local, caller: peer }));
@@ -85,7 +85,7 @@ const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 
 
 /** ss reads the sockets one by one, so a list can show the app's end of a new connection without the agent's end. A second list shows both. */
 export async function listBypasses(
-  guarded: Guarded,
+  guarded: GuardedPorts,
   agentUid: number,
   runner: Runner,
 ): Promise<Result<readonly Bypass[], string>> {
@@ -104,7 +104,7 @@ function stillAmong(
 }
 
 async function listOnce(
-  guarded: Guarded,
+  guarded: GuardedPorts,
   agentUid: number,
   runner: Runner,
 ): Promise<Result<readonly Bypass[], string>> {
@@ -112,22 +112,24 @@ async function listOnce(
   if (ports.length === 0) return ok([]);
   const either = ports.flatMap((port) => [`sport = :${port}`, `dport = :${port}`]).join(" or ");
   const argv = ["ss", "-Htnae", `( ${either} )`];
-  const ran = await runner.run(argv);
-  return ran.code === 0 ? ok(findBypasses(ran.stdout, guarded, agentUid)) : err(failure(argv, ran));
+  const result = await runner.run(argv);
+  return result.code === 0
+    ? ok(findBypasses(result.stdout, guarded, agentUid))
+    : err(describeFailure(argv, result));
 }
 
 /** In one filter expression. */
-const CUT_AT_ONCE = 100;
+const RESETS_PER_COMMAND = 100;
 
 /** Resets both ends. Gives those that are still there: a kernel may lack CONFIG_INET_DIAG_DESTROY, and then does nothing, silently. */
-export async function cutBypasses(
-  guarded: Guarded,
+export async function resetBypasses(
+  guarded: GuardedPorts,
   agentUid: number,
   runner: Runner,
 ): Promise<Result<{ readonly cut: number; readonly left: readonly Bypass[] }, string>> {
   const found = await listBypasses(guarded, agentUid, runner);
   if (!found.ok || found.value.length === 0) return found.ok ? ok({ cut: 0, left: [] }) : found;
-  const cut = await cutSockets(
+  const cut = await resetSockets(
     found.value.map(({ app, caller }) => ({ local: app, peer: caller })),
     runner,
   );
@@ -137,17 +139,17 @@ export async function cutBypasses(
 }
 
 /** Resets both ends, if the kernel can. */
-export async function cutSockets(
+export async function resetSockets(
   sockets: readonly Pick<SocketLine, "local" | "peer">[],
   runner: Runner,
 ): Promise<Result<void, string>> {
-  for (let i = 0; i < sockets.length; i += CUT_AT_ONCE) {
+  for (let i = 0; i < sockets.length; i += RESETS_PER_COMMAND) {
     const filter = sockets
-      .slice(i, i + CUT_AT_ONCE)
+      .slice(i, i + RESETS_PER_COMMAND)
       .map(({ local, peer }) => `( src ${local} and dst ${peer} )`);
     const argv = ["ss", "-HKtn", "state", "connected", `( ${filter.join(" or ")} )`];
-    const ran = await runner.run(argv);
-    if (ran.code !== 0) return err(failure(argv, ran));
+    const result = await runner.run(argv);
+    if (result.code !== 0) return err(describeFailure(argv, result));
   }
   return ok(undefined);
 }

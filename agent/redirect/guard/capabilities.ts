@@ -1,6 +1,6 @@
 // Finds out what this host's kernel and nft support, by trying. Versions tell little, because Red Hat backports features to Linux 4.18.
 
-import type { Ran, Runner } from "../../os/process/exec.ts";
+import type { ExecResult, Runner } from "../../os/process/exec.ts";
 import { ownersOf, type RedirectInput } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { guardCommands } from "./ruleset.ts";
@@ -19,21 +19,21 @@ export const OWNERS_NEED = "tables with an owner need Linux 5.12 and nft 1.0";
 let probes = 0;
 
 /** nft removes an owned table when it ends, so this one is never seen. Others may probe at the same time. */
-export const probeOwners = (runner: Runner): Promise<Ran> =>
+export const probeOwners = (runner: Runner): Promise<ExecResult> =>
   runner.run(
     ["nft", "-f", "-"],
     `table inet ironmesh_probe_${process.pid}_${probes++} { flags owner; }\n`,
   );
 
 /** The guard asks the kernel whether a socket is bound to its address (Linux 5.10, nft 0.9.7). */
-export const probeBoundSockets = (runner: Runner): Promise<Ran> =>
+export const probeBoundSockets = (runner: Runner): Promise<ExecResult> =>
   runner.run(
     ["nft", "-c", "-f", "-"],
     "table inet ironmesh_probe { chain probe { type filter hook input priority 0; socket wildcard 0 return; }; }\n",
   );
 
 /** The kernel or nft rejects the rule itself. A missing permission or a time-out proves nothing. */
-const isUnsupported = ({ code, stderr }: Ran): boolean =>
+const isUnsupported = ({ code, stderr }: ExecResult): boolean =>
   code !== 0 &&
   /not supported|No such file or directory|syntax error|Invalid argument/i.test(stderr);
 
@@ -50,13 +50,16 @@ const CGROUPS_NEED =
   "nft matches a cgroup only with Linux 5.13, nft 0.9.9 and cgroups v2 at /sys/fs/cgroup; upgrade, or use the iptables backend";
 
 /** An input that this host can load, and a sentence on the parts that it leaves out. */
-export interface Able {
+export interface SupportedInput {
   readonly input: RedirectInput;
   readonly weakness?: string;
 }
 
 /** One rule that nft rejects would fail the redirect of all workloads. A container brings such a rule just by starting. */
-export async function withMatchableOwners(input: RedirectInput, runner: Runner): Promise<Able> {
+export async function withMatchableOwners(
+  input: RedirectInput,
+  runner: Runner,
+): Promise<SupportedInput> {
   const named = input.workloads.filter((one) => ownersOf(one).some(({ is }) => is === "cgroup"));
   if (input.backend !== "nft" || named.length === 0 || !(await rejectsCgroups(runner)))
     return { input };
@@ -85,13 +88,13 @@ export async function findGaps(
 ): Promise<readonly Gap[]> {
   const [owners, bound] = await Promise.all([probeOwners(runner), probeBoundSockets(runner)]);
   const lacksOwners = owners.code !== 0 && owners.code !== 127;
-  const gaps: readonly (readonly [isThere: boolean, gap: Gap])[] = [
+  const gaps: readonly (readonly [applies: boolean, gap: Gap])[] = [
     [lacksOwners, NO_OWNERS],
     [lacksOwners && (await rejectsGuard(sample, runner)), NO_NFT_GUARD],
     [isUnsupported(bound), NO_BOUND_SOCKETS],
     [hasOnlyCgroupV1, NO_CGROUP_V2],
   ];
-  return gaps.filter(([isThere]) => isThere).map(([, gap]) => gap);
+  return gaps.filter(([applies]) => applies).map(([, gap]) => gap);
 }
 
 const NO_OWNERS: Gap = {

@@ -1,16 +1,27 @@
 import { expect, test } from "bun:test";
-import type { ForgottenConnection } from "../../os/netlink/conntrack-socket.ts";
+import type { TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
-import { type Forgotten, findForgotten, remindConntrack } from "./conntrack-restore.ts";
+import {
+  findUntracked,
+  restoreConntrackEntries,
+  type UntrackedConnections,
+} from "./conntrack-restore.ts";
 
 const AGENT = 990;
 const plan = {
   guard: {
-    ...{ agentUid: AGENT, tcpPorts: [8080], openPorts: [], taken: [], udpPorts: [], hasUdp: false },
+    ...{
+      agentUid: AGENT,
+      tcpPorts: [8080],
+      openPorts: [],
+      portConflicts: [],
+      udpPorts: [],
+      hasUdp: false,
+    },
     ...{ vip4: "240.240.0.0/16", vip6: "2001:2::/48" },
     containerPort: 15_007,
-    askedPorts: [],
+    tproxyPorts: [],
     containerBridges: [],
     listenerPorts: [
       [15_001, 15_001],
@@ -27,7 +38,7 @@ const line = (local: string, peer: string, uid: number): string =>
   `ESTAB 0 0 ${local} ${peer} uid:${uid} ino:7 sk:1 <->`;
 const own = ["10.0.0.1", "127.0.0.1"];
 const find = (calls: readonly RedirectedCall[], ...lines: readonly string[]) =>
-  findForgotten({ listed: lines.join("\n"), calls, isWhole: true, own }, plan);
+  findUntracked({ listed: lines.join("\n"), calls, isWhole: true, own }, plan);
 /** Connections of a process that is being replaced: no thread of this process has them. */
 const of = (...lines: readonly string[]) => {
   const { found, lost } = find([], ...lines);
@@ -40,7 +51,7 @@ const call = (port: number, at: number, to: string): RedirectedCall => ({
   at: { address: "127.0.0.1", port: at },
   to: { address: to, port: 5432 },
 });
-const briefly = ({ found, lost }: Forgotten) => ({
+const briefly = ({ found, lost }: UntrackedConnections) => ({
   found: found.map(({ from, to, redirectedTo, seenFrom }) =>
     [from.port, to.address, redirectedTo?.port, seenFrom?.port].join(" "),
   ),
@@ -130,7 +141,7 @@ test("nothing is concluded from a thread that has not answered yet: its connecti
     line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
   ].join("\n");
   const calls = [call(40_000, 15_101, "10.0.0.2")];
-  expect(briefly(findForgotten({ listed, calls, isWhole: false, own }, plan))).toEqual({
+  expect(briefly(findUntracked({ listed, calls, isWhole: false, own }, plan))).toEqual({
     found: ["40000 10.0.0.2 15101 "],
     lost: [],
   });
@@ -194,15 +205,17 @@ test("a connection goes on in plaintext only if two lists show it without an end
     [old, beginning, line("127.0.0.1:15101", "10.0.0.1:40001", AGENT)],
   ];
   const run = async () => ({ code: 0, stdout: lists.shift()?.join("\n") ?? "", stderr: "" });
-  const reminded: ForgottenConnection[] = [];
+  const reminded: TrackedConnection[] = [];
   const conntrack = {
-    knows: () => false,
-    remind(connection: ForgottenConnection) {
+    has: () => false,
+    restore(connection: TrackedConnection) {
       reminded.push(connection);
       return "told" as const;
     },
   };
-  const told = async () => ({ calls: [], isWhole: true });
-  await remindConntrack(conntrack, plan, { own, told }, { run } as unknown as Runner);
+  const listCalls = async () => ({ calls: [], isWhole: true });
+  await restoreConntrackEntries(conntrack, plan, { own, redirected: listCalls }, {
+    run,
+  } as unknown as Runner);
   expect(briefly({ found: reminded, lost: [] }).found).toEqual(["40000 10.0.0.2  "]);
 });

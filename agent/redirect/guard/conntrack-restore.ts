@@ -5,27 +5,23 @@
 // Connections to different places may have the same port. Behind the redirect they would look the same, so the kernel changes the port of the later one.
 // The agent's threads know where each was going.
 import { err, ok, type Result } from "../../base/result.ts";
-import type {
-  ConntrackSocket,
-  End,
-  ForgottenConnection,
-} from "../../os/netlink/conntrack-socket.ts";
+import type { ConntrackSocket, End, TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
-import type { RedirectedCall, ToldCalls } from "../../os/tcp/original-destinations.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
+import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
 import type { GuardPlan, RedirectPlan } from "../plan/plan.ts";
-import { cutSockets, readSockets, type SocketLine } from "./bypasses.ts";
+import { readSockets, resetSockets, type SocketLine } from "./bypasses.ts";
 
 /** `calls`: by the agent's threads. A process that is being replaced has others. */
-export interface KnownConnections extends ToldCalls {
+export interface KnownConnections extends ReportedCalls {
   /** By `ss -Htnae`. */
   readonly listed: string;
   /** This host's addresses. */
   readonly own: readonly string[];
 }
 
-export interface Forgotten {
-  readonly found: readonly ForgottenConnection[];
+export interface UntrackedConnections {
+  readonly found: readonly TrackedConnection[];
   /** They may be redirected ones, and their ends at the agent are gone or cannot be told apart. */
   readonly lost: readonly Caller[];
 }
@@ -36,12 +32,12 @@ interface Caller {
   readonly socket: SocketLine;
 }
 
-type Guarded = Pick<RedirectPlan, "guard" | "endpoints">;
+type GuardedPlan = Pick<RedirectPlan, "guard" | "endpoints">;
 
 /** Connections of local programs to what is guarded. The other end of a redirected one is a socket of the agent; one without is older than its port's
  *  declaration, and goes on as it is. Until all threads have answered, only those are judged that one of them knows: their senders repeat what is dropped,
  *  and each time the agent looks again. */
-export function findForgotten(known: KnownConnections, plan: Guarded): Forgotten {
+export function findUntracked(known: KnownConnections, plan: GuardedPlan): UntrackedConnections {
   const sockets = readSockets(known.listed).filter(({ isListening }) => !isListening);
   const callers = sockets
     // One that is still connecting has no end at the agent yet, and is not older than the redirect: its first packet may wait for the agent's answer.
@@ -54,14 +50,14 @@ export function findForgotten(known: KnownConnections, plan: Guarded): Forgotten
       .map((end) => [`${keyOf(end.at)} ${keyOf(end.from)}`, end]),
   );
   const calls = known.calls.filter(({ at, from }) => ends.delete(`${keyOf(at)} ${keyOf(from)}`));
-  const callsBy = Map.groupBy(calls, wayOf);
+  const callsBy = Map.groupBy(calls, pathKeyOf);
 
-  const found: ForgottenConnection[] = [];
+  const found: TrackedConnection[] = [];
   const lost: Caller[] = [];
   const unknown: Caller[] = [];
   const { isWhole } = known;
-  for (const [way, those] of Map.groupBy(callers, wayOf)) {
-    const byPort = new Map(callsBy.get(way)?.map((call) => [call.from.port, call]));
+  for (const [pathKey, those] of Map.groupBy(callers, pathKeyOf)) {
+    const byPort = new Map(callsBy.get(pathKey)?.map((call) => [call.from.port, call]));
     const left = those.filter((caller) => {
       const call = byPort.get(caller.from.port);
       if (call !== undefined) found.push({ ...caller, redirectedTo: call.at });
@@ -84,10 +80,10 @@ function findByPort(
   callers: readonly Caller[],
   ends: readonly Pick<RedirectedCall, "at" | "from">[],
   isGuarded: (caller: Caller) => boolean,
-): Forgotten {
+): UntrackedConnections {
   const endsBy = Map.groupBy(ends, fromOf);
   const callersBy = Map.groupBy(callers, fromOf);
-  const found: ForgottenConnection[] = [];
+  const found: TrackedConnection[] = [];
   const lost: Caller[] = [];
   const alone: Caller[] = [];
   for (const [from, those] of callersBy) {
@@ -100,15 +96,15 @@ function findByPort(
   }
   // The end of a caller whose port was changed. It looks older than the redirect, and would go on in plaintext.
   const strays = ends.filter((end) => !callersBy.has(fromOf(end)));
-  const doubtful = new Set(strays.map(({ from }) => from.address));
+  const ambiguous = new Set(strays.map(({ from }) => from.address));
   // So does a caller whose connection the agent has closed: the agent's end and the conntrack entry expire a minute later.
   for (const caller of alone)
-    if (doubtful.has(caller.from.address) || caller.socket.hasPeerEnded) lost.push(caller);
+    if (ambiguous.has(caller.from.address) || caller.socket.hasPeerEnded) lost.push(caller);
     else found.push({ ...caller, redirectedTo: undefined });
   return { found, lost };
 }
 
-function guardedBy({ guard, endpoints }: Guarded, own: readonly string[]) {
+function guardedBy({ guard, endpoints }: GuardedPlan, own: readonly string[]) {
   const guarded = new Set(endpoints.map(([address, port]) => keyOf({ address, port })));
   return ({ to }: Caller): boolean =>
     guarded.has(keyOf(to)) || (guard.tcpPorts.includes(to.port) && own.includes(to.address));
@@ -125,7 +121,7 @@ function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan
 const keyOf = ({ address, port }: End): string => `${address} ${port}`;
 const fromOf = ({ from }: Pick<Caller, "from">): string => keyOf(from);
 /** The same for all connections from one address to one place. */
-const wayOf = ({ from, to }: Omit<Caller, "socket">): string => `${from.address} ${keyOf(to)}`;
+const pathKeyOf = ({ from, to }: Omit<Caller, "socket">): string => `${from.address} ${keyOf(to)}`;
 
 /** As ss(8) writes it: `10.0.0.1:80`, `[fd00::1]:80`, `[::ffff:10.0.0.1]:80`. */
 function endOf(text: string): End {
@@ -134,61 +130,63 @@ function endOf(text: string): End {
   return { address, port: Number(text.slice(at + 1)) };
 }
 
-export interface Reminded {
+export interface RestoreCounts {
   /** Redirected connections that go on. */
-  readonly told: number;
+  readonly redirected: number;
   /** Reset, so that their callers connect again. */
   readonly cut: number;
 }
 
-export async function remindConntrack(
-  conntrack: Pick<ConntrackSocket, "remind" | "knows">,
-  plan: Guarded,
+export async function restoreConntrackEntries(
+  conntrack: Pick<ConntrackSocket, "restore" | "has">,
+  plan: GuardedPlan,
   known: {
     readonly own: readonly string[];
-    told(): Promise<ToldCalls>;
+    redirected(): Promise<ReportedCalls>;
   },
   runner: Runner,
-): Promise<Result<Reminded, string>> {
-  const look = async (): Promise<Result<Forgotten, string>> => {
+): Promise<Result<RestoreCounts, string>> {
+  const search = async (): Promise<Result<UntrackedConnections, string>> => {
     const argv = ["ss", "-Htnae"];
-    const ran = await runner.run(argv);
-    if (ran.code !== 0) return err(failure(argv, ran));
-    return ok(findForgotten({ listed: ran.stdout, ...(await known.told()), own: known.own }, plan));
+    const result = await runner.run(argv);
+    if (result.code !== 0) return err(describeFailure(argv, result));
+    return ok(
+      findUntracked({ listed: result.stdout, ...(await known.redirected()), own: known.own }, plan),
+    );
   };
-  const seen = await look();
+  const seen = await search();
   if (!seen.ok) return seen;
   const { found, lost } = seen.value;
-  const outcomes = found.filter((one) => !isOlder(one)).map((one) => conntrack.remind(one));
-  const told = outcomes.filter((outcome) => outcome === "told").length;
+  const outcomes = found.filter((one) => !isOlder(one)).map((one) => conntrack.restore(one));
+  const redirected = outcomes.filter((outcome) => outcome === "told").length;
   const older = await stillOlder(
-    found.filter((one) => isOlder(one) && !conntrack.knows(one)),
-    look,
+    found.filter((one) => isOlder(one) && !conntrack.has(one)),
+    search,
   );
   if (!older.ok) return older;
-  outcomes.push(...older.value.map((one) => conntrack.remind(one)));
+  outcomes.push(...older.value.map((one) => conntrack.restore(one)));
   if (outcomes.length > 0 && outcomes.every((outcome) => outcome === "refused"))
     return err("the kernel takes no connections (is nf_conntrack_netlink missing?)");
-  const forgotten = lost.filter((caller) => !conntrack.knows(caller));
-  const cut = await cutSockets(
-    forgotten.map(({ socket }) => socket),
+  const untracked = lost.filter((caller) => !conntrack.has(caller));
+  const cut = await resetSockets(
+    untracked.map(({ socket }) => socket),
     runner,
   );
-  return cut.ok ? ok({ told, cut: forgotten.length }) : cut;
+  return cut.ok ? ok({ redirected, cut: untracked.length }) : cut;
 }
 
-const isOlder = ({ redirectedTo }: ForgottenConnection): boolean => redirectedTo === undefined;
+const isOlder = ({ redirectedTo }: TrackedConnection): boolean => redirectedTo === undefined;
 
 /** An older connection goes on in plaintext, so two lists must agree on it. ss reads the sockets one by one: one list can miss the agent's
  *  end of a connection that begins or ends meanwhile. */
 async function stillOlder(
-  earlier: readonly ForgottenConnection[],
-  look: () => Promise<Result<Forgotten, string>>,
-): Promise<Result<readonly ForgottenConnection[], string>> {
+  earlier: readonly TrackedConnection[],
+  search: () => Promise<Result<UntrackedConnections, string>>,
+): Promise<Result<readonly TrackedConnection[], string>> {
   if (earlier.length === 0) return ok([]);
-  const later = await look();
+  const later = await search();
   if (!later.ok) return later;
-  const endsOf = ({ from, to }: ForgottenConnection): string => `${keyOf(from)} ${keyOf(to)}`;
+  const endsOf = ({ from, to }: TrackedConnection): string => `${keyOf(from)} ${keyOf(to)}`;
   const known = new Set(earlier.map(endsOf));
   return ok(later.value.found.filter((one) => isOlder(one) && known.has(endsOf(one))));
 }

@@ -9,14 +9,14 @@ import type { RedirectPlan } from "../plan/plan.ts";
 import { GUARD_PRIORITY } from "./host-firewall.ts";
 import { OPENS } from "./ruleset.ts";
 
-const TAKES_MS = 3_000;
-const LOOK_AGAIN_MS = 10;
+const TIMEOUT_MS = 3_000;
+const POLL_MS = 10;
 
 /** What is in the table, in one line, as `nft -i` reads it. */
 function openText(plan: RedirectPlan): string {
   const ports = `{ ${plan.guard.openPorts.join(", ")} }`;
   const refuse = "counter name refused reject with tcp reset";
-  const taken = takenTexts(plan);
+  const conflicts = conflictMatches(plan);
   const hook = (name: "input" | "output"): string =>
     `type filter hook ${name} priority ${GUARD_PRIORITY[name]}; policy accept;`;
   const chains = [
@@ -26,7 +26,7 @@ function openText(plan: RedirectPlan): string {
       type: hook("output"),
       lines: [
         `meta skuid ${plan.guard.agentUid} return`,
-        ...taken.map((text) => `${text} return`),
+        ...conflicts.map((text) => `${text} return`),
         `${OPENS} tcp dport ${ports} fib daddr type local ${refuse}`,
       ],
     },
@@ -34,7 +34,7 @@ function openText(plan: RedirectPlan): string {
       name: "refuse_in",
       type: hook("input"),
       lines: [
-        ...taken.flatMap((text) => [
+        ...conflicts.flatMap((text) => [
           `${text} socket wildcard 0 return`,
           `${OPENS} ${text} ${refuse}`,
         ]),
@@ -45,8 +45,8 @@ function openText(plan: RedirectPlan): string {
   return `{ flags owner; counter refused { }; ${chains.join("; ")}; }`;
 }
 
-const takenTexts = ({ guard }: RedirectPlan): string[] =>
-  guard.taken
+const conflictMatches = ({ guard }: RedirectPlan): string[] =>
+  guard.portConflicts
     .filter(([, port, protocol = "tcp"]) => protocol === "tcp" && guard.openPorts.includes(port))
     .map(
       ([address, port]) =>
@@ -70,7 +70,7 @@ export class OpenPorts {
   }
 
   /** True when anything changed. */
-  async follow(plan: RedirectPlan): Promise<Result<boolean, string>> {
+  async apply(plan: RedirectPlan): Promise<Result<boolean, string>> {
     const text = plan.open.length === 0 ? "" : openText(plan);
     if (text === this.#text && (text === "" || this.#feed?.isAlive === true)) return ok(false);
     const old = this.#feed;
@@ -87,15 +87,15 @@ export class OpenPorts {
     this.#feed = feed;
     feed.write(`table inet ${this.table} ${text}`);
     const startMs = performance.now();
-    while (feed.isAlive && performance.now() - startMs < TAKES_MS) {
+    while (feed.isAlive && performance.now() - startMs < TIMEOUT_MS) {
       const view = await readTable(this.#runner, `inet ${this.table}`);
       if (!view.ok) return view;
       if (view.value !== undefined) return ok(true);
-      await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
     }
     await this.close();
     return err(
-      `cannot redirect the ports that are OPEN while the agent is down: ${feed.complaint || "nft did not answer"}`,
+      `cannot redirect the ports that are OPEN while the agent is down: ${feed.lastError || "nft did not answer"}`,
     );
   }
 

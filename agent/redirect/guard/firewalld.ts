@@ -12,11 +12,11 @@ import type { GuardChain, MakeRule } from "./chain.ts";
 export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INPUT" } as const;
 
 /** Conntrack's label on connections that are not redirected. */
-const ASKED = 98;
+const TPROXY_LABEL = 98;
 const ADMITTED_SECONDS = 10;
 const ADMITTED_MAX = 65_536;
 
-export const ASKED_SETS = {
+export const TPROXY_SETS = {
   asked_ports: "type inet_service;",
   bridges: "type ifname;",
 } as const;
@@ -37,7 +37,7 @@ const FAMILIES = [
   { ip: "ip", version: "ipv4", loopback: "127.0.0.1" },
   { ip: "ip6", version: "ipv6", loopback: "[::1]" },
 ] as const;
-const place = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp dport`;
+const admittedKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp dport`;
 
 /** Behind the rules that hold a first packet back until somebody listens. */
 const AFTER_MANGLE = -148;
@@ -45,19 +45,19 @@ const AFTER_MANGLE = -148;
 const FIRST = -2_147_483_648;
 
 /** `leaveTaken`: rules that let connections to other programs than the workload's return. */
-export function askingChains(
+export function tproxyChains(
   { guard }: RedirectPlan,
   rule: MakeRule,
-  leaveTaken: readonly string[],
+  skipConflicts: readonly string[],
 ): GuardChain[] {
   const [, inbound = 0] = guard.listenerPorts.at(-1) ?? [];
   const toAgent = FAMILIES.map(({ ip, version, loopback }) =>
     rule(
-      `meta nfproto ${version} meta l4proto tcp tproxy ${ip} to ${loopback}:${inbound} ct label set ${ASKED} accept`,
+      `meta nfproto ${version} meta l4proto tcp tproxy ${ip} to ${loopback}:${inbound} ct label set ${TPROXY_LABEL} accept`,
       "as it is",
     ),
   );
-  const later = `ct label ${ASKED} ct direction original meta l4proto tcp goto asked`;
+  const later = `ct label ${TPROXY_LABEL} ct direction original meta l4proto tcp goto asked`;
   const untracked = rule("ct state untracked tcp dport @tcp_ports goto untracked", "");
   const isRefused = rule(
     `meta mark { ${hex(REFUSED_MARK)}, ${hex(UNREACHABLE_MARK)} } return`,
@@ -71,12 +71,12 @@ export function askingChains(
       hook: "",
       rules: [
         ...toAgent,
-        rule(`ct label ${ASKED} meta l4proto tcp reject with tcp reset`, "no agent"),
+        rule(`ct label ${TPROXY_LABEL} meta l4proto tcp reject with tcp reset`, "no agent"),
         // An app may have a transparent socket too, which the guard could not tell from the agent's.
         rule("tcp flags & (syn | ack) == syn ct state untracked goto refuse", "no agent"),
       ],
     },
-    { name: "untracked", hook: "", rules: [...leaveTaken, ofContainers, isRefused, give] },
+    { name: "untracked", hook: "", rules: [...skipConflicts, ofContainers, isRefused, give] },
     {
       name: "ask_bridged",
       hook: `type filter hook prerouting priority ${FIRST}; policy accept;`,
@@ -90,11 +90,11 @@ export function askingChains(
         rule(later, ""),
         untracked,
         rule("tcp dport != @asked_ports return", ""),
-        ...leaveTaken,
+        ...skipConflicts,
         ofContainers,
         isRefused,
         rule("tcp flags & (fin | syn | rst | ack) != syn return", ""),
-        ...FAMILIES.map(({ ip }) => rule(`${place(ip)} @admitted_${ip} return`, "admitted")),
+        ...FAMILIES.map(({ ip }) => rule(`${admittedKey(ip)} @admitted_${ip} return`, "admitted")),
         give,
       ],
     },
@@ -102,20 +102,20 @@ export function askingChains(
 }
 
 /** No other nat chain changes where such a connection goes: it is translated to where it was going anyway. */
-export const keepAsked = (rule: MakeRule): string[] =>
+export const pinTproxyDestination = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip, version }) =>
-    rule(`meta nfproto ${version} ct label ${ASKED} dnat ${ip} to ${ip} daddr`, "as it is"),
+    rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "as it is"),
   );
 
-export const isAsked = (rule: MakeRule): string[] =>
-  [`ct label ${ASKED}`, "meta l4proto tcp ct state untracked"].map((given) =>
+export const allowTproxied = (rule: MakeRule): string[] =>
+  [`ct label ${TPROXY_LABEL}`, "meta l4proto tcp ct state untracked"].map((given) =>
     rule(`${given} socket transparent 1 return`, "given to the agent"),
   );
 
 export const admit = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip }) =>
     rule(
-      `tcp flags & (syn | ack) == syn ct label ${ASKED} add @admitted_${ip} { ${place(ip)} }`,
+      `tcp flags & (syn | ack) == syn ct label ${TPROXY_LABEL} add @admitted_${ip} { ${admittedKey(ip)} }`,
       "admitted",
     ),
   );

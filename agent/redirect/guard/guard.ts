@@ -2,20 +2,25 @@
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { failure } from "../../os/process/exec-error.ts";
+import { describeFailure } from "../../os/process/exec-error.ts";
 import { hookDifferences } from "../backends/nft-hooks.ts";
 import { readTable, type TableView } from "../backends/nft-kernel.ts";
 import type { AddressPort, RedirectInput } from "../plan/input.ts";
 import { planRedirect, type RedirectPlan } from "../plan/plan.ts";
 import {
-  type Able,
   OWNERS_NEED,
   probeOwners,
   rejectsGuard,
+  type SupportedInput,
   withMatchableOwners,
 } from "./capabilities.ts";
 import { FIREWALLD } from "./firewalld.ts";
-import { endHolder, type HolderPlace, isHolderAlive, tellHolder } from "./owner-process.ts";
+import {
+  type GuardOwnerConfig,
+  isGuardOwnerAlive,
+  sendToGuardOwner,
+  stopGuardOwner,
+} from "./owner-process.ts";
 import {
   endpointCommands,
   GUARD_TABLE,
@@ -24,7 +29,7 @@ import {
   guardCommands,
 } from "./ruleset.ts";
 
-export interface Guarded {
+export interface GuardResult {
   readonly hasChanged: boolean;
   /** What this host's guard does not withstand, a sentence for its operator. Absent: that was not looked at. */
   readonly weakness?: string | undefined;
@@ -32,12 +37,12 @@ export interface Guarded {
 
 export async function applyGuard(
   plan: RedirectPlan,
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<Guarded, string>> {
+): Promise<Result<GuardResult, string>> {
   // An earlier plan may have had a guard that nft could load. It would go on refusing its ports.
   const removed = isByIptables(plan) ? await removeTable(GUARD_TABLE.plain, runner) : ok(undefined);
-  return removed.ok ? leadAll(plan, () => true, place, runner) : removed;
+  return removed.ok ? reconcileAll(plan, () => true, guardOwner, runner) : removed;
 }
 
 /** The redirect has rules of its own that replace the guard (planRefusals). */
@@ -47,49 +52,54 @@ const isByIptables = ({ chains }: RedirectPlan): boolean =>
 /** Ends the guard of ports and endpoints that are planned no more, and nothing else. */
 export const narrowGuard = (
   plan: RedirectPlan,
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<Guarded, string>> =>
-  leadAll(plan, (command, isKept) => isKept && narrows(command), place, runner);
+): Promise<Result<GuardResult, string>> =>
+  reconcileAll(
+    plan,
+    (command, isElementsOnly) => isElementsOnly && narrows(command),
+    guardOwner,
+    runner,
+  );
 
 /** What is left alone is not guarded, so more of that is less. */
 const narrows = (command: string): boolean =>
   command.startsWith("delete element ") !== / taken_ip6? \{/.test(command);
 
-async function leadAll(
+async function reconcileAll(
   plan: RedirectPlan,
-  isWanted: (command: string, isKept: boolean) => boolean,
-  place: HolderPlace,
+  isWanted: (command: string, isElementsOnly: boolean) => boolean,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<Guarded, string>> {
-  const leadTo = (form: GuardForm): Promise<Result<boolean, string>> => {
-    const look = async (): Promise<Result<string[], string>> => {
+): Promise<Result<GuardResult, string>> {
+  const reconcileForm = (form: GuardForm): Promise<Result<boolean, string>> => {
+    const remaining = async (): Promise<Result<string[], string>> => {
       const view = await readTable(runner, GUARD_TABLE[form]);
       if (!view.ok) return view;
       const commands = guardCommands(plan, form, view.value);
-      const isKept = commands.every((command) => / element /.test(command.slice(0, 16)));
-      return ok(commands.filter((command) => isWanted(command, isKept)));
+      const isElementsOnly = commands.every((command) => / element /.test(command.slice(0, 16)));
+      return ok(commands.filter((command) => isWanted(command, isElementsOnly)));
     };
-    return lead(form, look, place, runner);
+    return reconcileTable(form, remaining, guardOwner, runner);
   };
-  const plainly = async (reason: string): Promise<Result<Guarded, string>> => {
-    const plain = await leadTo("plain");
+  const applyPlain = async (reason: string): Promise<Result<GuardResult, string>> => {
+    const plain = await reconcileForm("plain");
     const weakness = `the guard does not survive \`nft flush ruleset\`: ${reason}`;
     return plain.ok ? ok({ hasChanged: plain.value, weakness }) : plain;
   };
   const { code } = await probeOwners(runner);
   if (code === 127) return ok({ hasChanged: false, weakness: NO_NFT });
   if (isByIptables(plan)) return ok({ hasChanged: false, weakness: OLD_NFT });
-  if (code !== 0) return await plainly(OWNERS_NEED);
+  if (code !== 0) return await applyPlain(OWNERS_NEED);
   // The copy first: it stands while the other one is made anew.
-  const copy = await leadTo("copy");
+  const copy = await reconcileForm("copy");
   if (!copy.ok) return copy;
-  const held = await leadTo("held");
-  if (held.ok) return ok({ hasChanged: copy.value || held.value, weakness: undefined });
-  const plain = await plainly(held.error);
+  const owned = await reconcileForm("held");
+  if (owned.ok) return ok({ hasChanged: copy.value || owned.value, weakness: undefined });
+  const plain = await applyPlain(owned.error);
   if (plain.ok) return plain;
   // A holder that was slow has made its table, which nobody else may change.
-  const late = await leadTo("held");
+  const late = await reconcileForm("held");
   return late.ok ? ok({ hasChanged: true, weakness: undefined }) : plain;
 }
 
@@ -97,20 +107,24 @@ async function leadAll(
 export async function updateGuard(
   verb: "add" | "delete",
   endpoints: readonly AddressPort[],
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<void, string>> {
   if (endpoints.length === 0) return ok(undefined);
-  const isHeld = isHolderAlive(place);
-  const ran = await runner.run(
+  const isOwned = isGuardOwnerAlive(guardOwner);
+  const result = await runner.run(
     ["nft", "-f", "-"],
-    `${endpointCommands(verb, endpoints, isHeld ? "copy" : "plain").join("\n")}\n`,
+    `${endpointCommands(verb, endpoints, isOwned ? "copy" : "plain").join("\n")}\n`,
   );
-  if (ran.code !== 0 || !isHeld) return ok(undefined);
-  const told = await tellHolder(place, endpointCommands(verb, endpoints, "held"), runner);
+  if (result.code !== 0 || !isOwned) return ok(undefined);
+  const sent = await sendToGuardOwner(
+    guardOwner,
+    endpointCommands(verb, endpoints, "held"),
+    runner,
+  );
   // What is no longer redirected must not be refused for even a moment.
-  if (told.ok && verb === "delete") await untilGone(endpoints, runner);
-  return told;
+  if (sent.ok && verb === "delete") await untilGone(endpoints, runner);
+  return sent;
 }
 
 async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Promise<void> {
@@ -119,8 +133,8 @@ async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Pro
   const [command = ""] = endpointCommands("add", last === undefined ? [] : [last], "held");
   const argv = ["nft", command.replace("add", "get")];
   const startMs = performance.now();
-  while (performance.now() - startMs < TAKES_MS && (await runner.run(argv)).code === 0)
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+  while (performance.now() - startMs < TIMEOUT_MS && (await runner.run(argv)).code === 0)
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
 }
 
 const NO_NFT =
@@ -130,7 +144,10 @@ const OLD_NFT =
   "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers";
 
 /** `input` for what this host can do, and what that leaves out. */
-export async function withinAbilities(input: RedirectInput, runner: Runner): Promise<Able> {
+export async function restrictToSupported(
+  input: RedirectInput,
+  runner: Runner,
+): Promise<SupportedInput> {
   const matched = await withMatchableOwners(input, runner);
   const able = await withLoadableGuard(matched.input, runner);
   if (matched.weakness === undefined) return able;
@@ -138,16 +155,20 @@ export async function withinAbilities(input: RedirectInput, runner: Runner): Pro
   return { input: able.input, weakness: `${matched.weakness}${others}` };
 }
 
-async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<Able> {
+async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<SupportedInput> {
   const { code } = await probeOwners(runner);
-  const asksFirewall = code !== 127 && (await hasFirewalld(runner));
-  if (code === 0) return { input: { ...input, asksFirewall } };
+  const consultsFirewall = code !== 127 && (await hasFirewalld(runner));
+  if (code === 0) return { input: { ...input, consultsFirewall } };
   const openPorts = input.workloads.flatMap((workload) => workload.openPorts ?? []);
   const workloads = input.workloads.map((workload) => ({ ...workload, openPorts: [] }));
-  const plain = { ...input, workloads, asksFirewall };
+  const plain = { ...input, workloads, consultsFirewall };
   const plan = planRedirect(plain);
   const guardsByIptables = code === 127 || (plan.ok && (await rejectsGuard(plan.value, runner)));
-  const able = { ...plain, guardsByIptables, asksFirewall: asksFirewall && !guardsByIptables };
+  const able = {
+    ...plain,
+    guardsByIptables,
+    consultsFirewall: consultsFirewall && !guardsByIptables,
+  };
   if (openPorts.length === 0) return { input: able };
   const weakness = `ports ${openPorts.join(", ")} are refused while the agent is down, not OPEN: ${OWNERS_NEED}`;
   return { input: able, weakness };
@@ -156,48 +177,48 @@ async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<
 const hasFirewalld = async (runner: Runner): Promise<boolean> =>
   (await runner.run(["nft", "list", "chain", ...Object.values(FIREWALLD)])).code === 0;
 
-const TAKES_MS = 5_000;
-const LOOK_AGAIN_MS = 10;
+const TIMEOUT_MS = 5_000;
+const POLL_MS = 10;
 
 /** `look` tells what is still to be done. */
-async function lead(
+async function reconcileTable(
   form: GuardForm,
-  look: () => Promise<Result<string[], string>>,
-  place: HolderPlace,
+  remaining: () => Promise<Result<string[], string>>,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<boolean, string>> {
-  const commands = await look();
+  const commands = await remaining();
   if (!commands.ok) return commands;
   if (commands.value.length === 0) return ok(false);
   if (form !== "held") {
     const argv = ["nft", "-f", "-"];
-    const ran = await runner.run(argv, `${commands.value.join("\n")}\n`);
-    return ran.code === 0 ? ok(true) : err(failure(argv, ran));
+    const result = await runner.run(argv, `${commands.value.join("\n")}\n`);
+    return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
   }
-  return await leadHolder(commands.value, look, place, runner);
+  return await reconcileOwned(commands.value, remaining, guardOwner, runner);
 }
 
-async function leadHolder(
+async function reconcileOwned(
   commands: readonly string[],
-  look: () => Promise<Result<string[], string>>,
-  place: HolderPlace,
+  remaining: () => Promise<Result<string[], string>>,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<boolean, string>> {
   const startMs = performance.now();
-  let told = "";
+  let sent = "";
   for (let left = commands; left.length > 0; ) {
     // A holder that had to be replaced took the table with it: then there is more to do than at first.
-    if (left.join() !== told) {
-      const done = await tellHolder(place, left, runner);
+    if (left.join() !== sent) {
+      const done = await sendToGuardOwner(guardOwner, left, runner);
       if (!done.ok) return done;
-      told = left.join();
+      sent = left.join();
     }
-    if (performance.now() - startMs > TAKES_MS)
+    if (performance.now() - startMs > TIMEOUT_MS)
       return err(
-        `the process that holds the guard did not change it (${left[0]?.slice(0, 60)}...): end the process that reads ${place.path}, the agent starts another one`,
+        `the process that holds the guard did not change it (${left[0]?.slice(0, 60)}...): end the process that reads ${guardOwner.path}, the agent starts another one`,
       );
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
-    const now = await look();
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+    const now = await remaining();
     if (!now.ok) return now;
     left = now.value;
   }
@@ -234,10 +255,10 @@ function tableDifferences(
 }
 
 export async function removeGuard(
-  place: HolderPlace,
+  guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<void, string>> {
-  const ended = await endHolder(place, runner);
+  const ended = await stopGuardOwner(guardOwner, runner);
   if (!ended.ok) return ended;
   for (const form of ["held", "copy"] as const) {
     const removed = await removeTable(GUARD_TABLE[form], runner);
@@ -253,10 +274,10 @@ async function removeTable(table: string, runner: Runner): Promise<Result<void, 
     if (!view.ok) return view.error.includes("not here") ? ok(undefined) : view;
     if (view.value === undefined) return ok(undefined);
     const argv = ["nft", "delete", "table", ...table.split(" ")];
-    const ran = await runner.run(argv);
+    const result = await runner.run(argv);
     // Until its holder has ended, the kernel lets nobody else delete it.
-    if (ran.code === 0) return ok(undefined);
-    if (performance.now() - startMs > TAKES_MS) return err(failure(argv, ran));
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+    if (result.code === 0) return ok(undefined);
+    if (performance.now() - startMs > TIMEOUT_MS) return err(describeFailure(argv, result));
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }

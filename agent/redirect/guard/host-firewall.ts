@@ -7,35 +7,35 @@ import { admit } from "./firewalld.ts";
 
 /** The guard judges packets before they are shown to others: where it is, they carry the agent's port. */
 export const GUARD_PRIORITY = { input: -310, output: -99 };
-const SHOWN_PRIORITY = { input: -309, output: -98 };
+const ORIG_DST_PRIORITY = { input: -309, output: -98 };
 /** Behind all filter rules, and before the nat chains of the same hook. */
-const SHOWN_UNTIL = 98;
+const ORIG_DST_END_PRIORITY = 98;
 
 /** How the names of these chains begin. They ask no set, and are there at once when the guard is made anew. */
-export const SHOWN = "shown";
+export const ORIG_DST_PREFIX = "shown";
 
 /** The host's own filter rules speak of the address and port that a caller asked for, not of the agent's. So a redirected packet carries these while it
  *  passes those rules, and the agent's again behind them. */
-export function shownChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { listenerPorts, containerPort } = guard;
   const listeners = portsText(listenerPorts);
   const all = portsText([...listenerPorts, [containerPort, containerPort]]);
-  const asked = "ct direction original";
-  const show = ["ip", "ip6"].map((ip) =>
+  const original = "ct direction original";
+  const toOriginal = ["ip", "ip6"].map((ip) =>
     rule(
-      `tcp dport ${listeners} ${asked} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst`,
+      `tcp dport ${listeners} ${original} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst`,
       "the port asked for",
     ),
   );
-  const hide = ["ip", "ip6"].map((ip) =>
+  const toRedirected = ["ip", "ip6"].map((ip) =>
     rule(
-      `${asked} meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src`,
+      `${original} meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src`,
       "the port redirected to",
     ),
   );
   // Firewalls drop what came for another machine's address: ufw does before it looks at any rule of its user.
-  const showContainers = ["ip", "ip6"].flatMap((ip) => {
-    const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort} ${asked}`;
+  const containersToOriginal = ["ip", "ip6"].flatMap((ip) => {
+    const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort} ${original}`;
     return [
       rule(`${called} ${ip} daddr set ct original ${ip} daddr`, "containers"),
       rule(`${called} fib daddr type != local ${ip} daddr set ct reply ${ip} saddr return`, ""),
@@ -45,14 +45,24 @@ export function shownChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain
   const byLoopback = rule('iif "lo" return', "judged on its way out");
   const otherwise = rule("ct status & dnat == 0 return", "all other packets");
   const chain = (name: string, hook: string, priority: number, rules: string[]): GuardChain => ({
-    name: `${SHOWN}_${name}`,
+    name: `${ORIG_DST_PREFIX}_${name}`,
     hook: `type filter hook ${hook} priority ${priority}; policy accept;`,
     rules,
   });
   return [
-    chain("in", "input", SHOWN_PRIORITY.input, [byLoopback, otherwise, ...show, ...showContainers]),
-    chain("in_end", "input", SHOWN_UNTIL, [byLoopback, ...admit(rule), otherwise, ...hide]),
-    chain("out", "output", SHOWN_PRIORITY.output, [otherwise, ...show]),
-    chain("out_end", "output", SHOWN_UNTIL, [otherwise, ...hide]),
+    chain("in", "input", ORIG_DST_PRIORITY.input, [
+      byLoopback,
+      otherwise,
+      ...toOriginal,
+      ...containersToOriginal,
+    ]),
+    chain("in_end", "input", ORIG_DST_END_PRIORITY, [
+      byLoopback,
+      ...admit(rule),
+      otherwise,
+      ...toRedirected,
+    ]),
+    chain("out", "output", ORIG_DST_PRIORITY.output, [otherwise, ...toOriginal]),
+    chain("out_end", "output", ORIG_DST_END_PRIORITY, [otherwise, ...toRedirected]),
   ];
 }

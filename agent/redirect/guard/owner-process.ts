@@ -14,7 +14,7 @@ import type { Runner } from "../../os/process/exec.ts";
 import { closeListener } from "../../os/tcp/listening-socket.ts";
 import { type ReservedPorts, reservePorts } from "../../os/tcp/reserved-ports.ts";
 
-export interface HolderPlace {
+export interface GuardOwnerConfig {
   /** The pipe, in a directory of the agent's own: who may write to it may change the guard. */
   readonly path: string;
   /** The agent's user, as whom it runs. */
@@ -31,7 +31,7 @@ exec 0<>"$1" || exit
 exec nft -i`;
 /** Hosts that boot are busy. Traffic is redirected meanwhile. */
 const STARTS_WITHIN_MS = 10_000;
-const LOOK_AGAIN_MS = 10;
+const POLL_MS = 10;
 
 const wait = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -48,7 +48,7 @@ function openPipe(path: string): number | undefined {
   return undefined;
 }
 
-export function isHolderAlive({ path }: HolderPlace): boolean {
+export function isGuardOwnerAlive({ path }: GuardOwnerConfig): boolean {
   const fd = openPipe(path);
   if (fd === undefined) return false;
   closeSync(fd);
@@ -56,32 +56,35 @@ export function isHolderAlive({ path }: HolderPlace): boolean {
 }
 
 /** Starts a holder where none runs. Resolves when it reads. */
-async function reachHolder(place: HolderPlace, runner: Runner): Promise<number | undefined> {
-  const running = openPipe(place.path);
+async function connectToOwner(
+  config: GuardOwnerConfig,
+  runner: Runner,
+): Promise<number | undefined> {
+  const running = openPipe(config.path);
   if (running !== undefined) return running;
-  endStrays(place);
+  endStrays(config);
   // A file that the agent's user may replace is opened with that user's rights only.
   const asAgent =
-    process.getuid?.() === place.uid
+    process.getuid?.() === config.uid
       ? []
       : [
-          ...["setpriv", `--reuid=${place.uid}`, `--regid=${place.uid}`, "--clear-groups"],
+          ...["setpriv", `--reuid=${config.uid}`, `--regid=${config.uid}`, "--clear-groups"],
           ...["--inh-caps=-all,+net_admin", "--ambient-caps=-all,+net_admin"],
         ];
   const reserved =
-    place.ports === undefined ? [] : reservePorts({ ...place.ports, uid: place.uid });
-  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", place.path], reserved);
+    config.ports === undefined ? [] : reservePorts({ ...config.ports, uid: config.uid });
+  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
   for (const fd of reserved) closeListener(fd); // closeSync() of Deno knows only what node:fs opened
-  for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += LOOK_AGAIN_MS) {
-    await wait(LOOK_AGAIN_MS);
-    const fd = openPipe(place.path);
+  for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += POLL_MS) {
+    await wait(POLL_MS);
+    const fd = openPipe(config.path);
     if (fd !== undefined) return fd;
   }
   return undefined;
 }
 
 /** Holders whose pipe was deleted: nobody can tell them anything any more, and their table cannot be changed. */
-function endStrays({ path }: HolderPlace): void {
+function endStrays({ path }: GuardOwnerConfig): void {
   for (const pid of readdirSync("/proc").filter((name) => /^\d+$/.test(name))) {
     try {
       if (readlinkSync(`/proc/${pid}/fd/0`) === `${path} (deleted)`) process.kill(Number(pid));
@@ -92,16 +95,18 @@ function endStrays({ path }: HolderPlace): void {
 }
 
 /** So that it belongs to whoever calls this first: to the boot's unit, not to the agent's. */
-export const startHolder = (place: HolderPlace, runner: Runner): Promise<Result<void, string>> =>
-  tellHolder(place, [], runner);
+export const startGuardOwner = (
+  config: GuardOwnerConfig,
+  runner: Runner,
+): Promise<Result<void, string>> => sendToGuardOwner(config, [], runner);
 
 /** Resolves when the holder has been given all lines, not yet when it has carried them out. */
-export async function tellHolder(
-  place: HolderPlace,
+export async function sendToGuardOwner(
+  config: GuardOwnerConfig,
   lines: readonly string[],
   runner: Runner,
 ): Promise<Result<void, string>> {
-  const fd = await reachHolder(place, runner);
+  const fd = await connectToOwner(config, runner);
   if (fd === undefined)
     return err(`the process that holds the guard did not start within ${STARTS_WITHIN_MS} ms`);
   try {
@@ -116,7 +121,7 @@ export async function tellHolder(
 
 async function writeLine(fd: number, line: string): Promise<void> {
   let left = Buffer.from(`${line}\n`);
-  for (let waitedMs = 0; ; waitedMs += LOOK_AGAIN_MS) {
+  for (let waitedMs = 0; ; waitedMs += POLL_MS) {
     try {
       // A pipe that is nearly full takes a part of what is longer than PIPE_BUF.
       while (left.length > 0) left = left.subarray(writeSync(fd, left));
@@ -124,13 +129,18 @@ async function writeLine(fd: number, line: string): Promise<void> {
     } catch (error) {
       const isFull = (error as NodeJS.ErrnoException).code === "EAGAIN";
       if (!isFull || waitedMs > STARTS_WITHIN_MS) throw error;
-      await wait(LOOK_AGAIN_MS);
+      await wait(POLL_MS);
     }
   }
 }
 
 /** The guard goes with it. */
-export async function endHolder(place: HolderPlace, runner: Runner): Promise<Result<void, string>> {
-  endStrays(place);
-  return isHolderAlive(place) ? await tellHolder(place, ["quit"], runner) : ok(undefined);
+export async function stopGuardOwner(
+  config: GuardOwnerConfig,
+  runner: Runner,
+): Promise<Result<void, string>> {
+  endStrays(config);
+  return isGuardOwnerAlive(config)
+    ? await sendToGuardOwner(config, ["quit"], runner)
+    : ok(undefined);
 }

@@ -27,12 +27,12 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
       [15_006, 15_006],
     ],
     containerPort: 15_007,
-    askedPorts: [],
+    tproxyPorts: [],
     containerBridges: [],
     hasUdp: true,
     vip4: "240.240.0.0/16",
     vip6: "2001:2::/48",
-    taken: [["10.0.0.20", 8080]],
+    portConflicts: [["10.0.0.20", 8080]],
   },
 });
 const many = Array.from(
@@ -48,10 +48,10 @@ test("every command goes through a pipe in one piece, however many ports and end
       if (i > 0) expect(command.length).toBeLessThan(COMMAND_BYTES_MAX);
       expect(command).not.toContain("\n");
     }
-    const told = commands.join(" ");
-    expect(many.every(([address]) => told.includes(`${address} . tcp . 65000`))).toBe(true);
-    expect(ports.every((port) => told.includes(` ${port}`))).toBe(true);
-    expect(told).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 refuses a range of one port
+    const text = commands.join(" ");
+    expect(many.every(([address]) => text.includes(`${address} . tcp . 65000`))).toBe(true);
+    expect(ports.every((port) => text.includes(` ${port}`))).toBe(true);
+    expect(text).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 refuses a range of one port
   }
 });
 

@@ -3,9 +3,9 @@
 // Its rules never change, only the elements of its sets do. See docs/decisions/0041-guard.md.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import {
-  ANSWER_MARK,
   APP_MARK,
   DNS_MARK,
+  REPLY_MARK,
   UDP_MARK,
   UDP_MASK,
   UNREACHABLE_MARK,
@@ -18,8 +18,14 @@ import type { RedirectPlan } from "../plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "../plan/rules.ts";
 import { comment, readStamp } from "../plan/stamp.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
-import { ASKED_SETS, admittedSets, askingChains, isAsked, keepAsked } from "./firewalld.ts";
-import { GUARD_PRIORITY, SHOWN, shownChains } from "./host-firewall.ts";
+import {
+  admittedSets,
+  allowTproxied,
+  pinTproxyDestination,
+  TPROXY_SETS,
+  tproxyChains,
+} from "./firewalld.ts";
+import { GUARD_PRIORITY, ORIG_DST_PREFIX, origDstChains } from "./host-firewall.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
@@ -49,7 +55,7 @@ export const GUARD_SETS = {
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
   taken_ip: "type ipv4_addr . inet_proto . inet_service;",
   taken_ip6: "type ipv6_addr . inet_proto . inet_service;",
-  ...ASKED_SETS,
+  ...TPROXY_SETS,
 } as const;
 export type GuardSet = keyof typeof GUARD_SETS;
 
@@ -71,7 +77,7 @@ const REFUSED_MAX = 1_024;
 const REFUSALS_MAX = 1_000;
 
 /** The kernel reports that a quota is used up, in this case by the first packet: how it tells that something was refused. Reset, it reports the next one. */
-export const BELL = "bell";
+export const NOTIFY_QUOTA = "bell";
 
 /** Conntrack's label (of 128) on connections to a declared port of this host, put there before any program's nat rules. A container's published
  *  port has another address and port behind them. */
@@ -108,28 +114,28 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
           `counter name refused limit rate over ${REFUSALS_MAX}/second burst ${REFUSALS_MAX} packets drop`,
           "a flood",
         ),
-        rule(`quota name ${BELL}`, "wakes the agent"),
+        rule(`quota name ${NOTIFY_QUOTA}`, "wakes the agent"),
         rule("update @refused_ip { ip saddr . th dport }", "who"),
         rule("update @refused_ip6 { ip6 saddr . th dport }", "who"),
         rule("meta l4proto tcp reject with tcp reset", "not redirected"),
         rule("drop", ""),
       ],
     },
-    ...takenChain(plan, rule),
+    ...conflictChain(plan, rule),
     { name: "local", hook: "", rules: localRules(plan, form, rule) },
-    ...(form === "copy" ? copiedAnswers(plan, rule) : forgottenChains(plan, rule)),
+    ...(form === "copy" ? copyReplyChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(udp?.called ?? []),
     ...(plan.resolvers.length > 0 ? [namesChain(rule)] : []),
-    ...(form === "copy" ? [] : [...containerChains(plan, rule), ...shownChains(plan, rule)]),
-    ...(form === "copy" ? [] : askingChains(plan, rule, toTaken(plan, rule, "return"))),
-    ...(form === "held" ? sessionChains(plan, rule, toTaken(plan, rule, "return")) : []),
+    ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
+    ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
+    ...(form === "held" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
       name: "hook_out",
       hook: output,
       rules: [
         ...conntrack,
         rule(`${OPENS} goto local`, ""),
-        ...(form === "copy" ? [] : [rule(FORGOTTEN, "")]),
+        ...(form === "copy" ? [] : [rule(UNKNOWN_FLOW, "")]),
         ...(udp?.output ?? []),
       ],
     },
@@ -137,10 +143,10 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       name: "hook_in",
       hook: input,
       rules: [
-        ...toTaken(plan, rule, "goto taken"),
+        ...conflictRules(plan, rule, "goto taken"),
         // What comes by loopback was judged on its way out, where its sender is known.
         rule('iif "lo" meta l4proto tcp return', ""),
-        ...isAsked(rule),
+        ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
         ...(plan.resolvers.length > 0 ? [rule(NAMES, "names")] : []),
         ...(udp?.input ?? []),
@@ -151,25 +157,25 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
 
 /** On flows of datagrams that the agent answered. If the program has closed its socket, the kernel, or a container's, refuses a late answer by an ICMP error.
  *  That goes to the server's host, and quotes the answer in plaintext. */
-const ANSWERED = 99;
+const REPLIED_LABEL = 99;
 /** Names that nft knows by itself: small hosts have no /etc/protocols. */
-const QUOTING = `meta l4proto { icmp, icmpv6 } ct label ${ANSWERED} drop`;
+const DROP_QUOTING_ICMP = `meta l4proto { icmp, icmpv6 } ct label ${REPLIED_LABEL} drop`;
 /** Not the answers to it. */
 const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
 
 const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto names`;
 
 /** Where another program listens than the workload that declared the port. Older kernels do not know the words, so they are there only when needed. */
-const toTaken = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string): string[] =>
-  guard.taken.length === 0
+const conflictRules = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string): string[] =>
+  guard.portConflicts.length === 0
     ? []
     : ["ip", "ip6"].map((family) =>
         rule(`${family} daddr . meta l4proto . th dport @taken_${family} ${verdict}`, ""),
       );
 
 /** If its socket is gone, the workload's own may answer there by now: the kernel knows before the agent does. */
-const takenChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
-  guard.taken.length === 0
+const conflictChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
+  guard.portConflicts.length === 0
     ? []
     : [
         {
@@ -194,7 +200,7 @@ const namesChain = (rule: MakeRule): GuardChain => ({
 function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { guard } = plan;
   const labels = [
-    ...toTaken(plan, rule, "return"),
+    ...conflictRules(plan, rule, "return"),
     ...(guard.hasUdp ? ["tcp", "udp"] : ["tcp"]).map((protocol) =>
       rule(
         `${protocol} dport @${protocol}_ports fib daddr type local ct label set ${LABEL}`,
@@ -209,14 +215,18 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
       hook: nat("output"),
       rules: [rule(`meta skuid ${guard.agentUid} return`, "the agent itself"), ...labels],
     },
-    { name: "label_in", hook: nat("prerouting"), rules: [...keepAsked(rule), ...labels] },
+    {
+      name: "label_in",
+      hook: nat("prerouting"),
+      rules: [...pinTproxyDestination(rule), ...labels],
+    },
     {
       name: "hook_forward",
       hook: "type filter hook forward priority -1; policy accept;",
       rules: [
         rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
         ...(guard.hasUdp
-          ? [rule(LABELLED_DATAGRAM, "containers"), rule(QUOTING, "quotes an answer")]
+          ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes an answer")]
           : []),
       ],
     },
@@ -224,10 +234,10 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
 }
 
 /** Later packets of connections that conntrack does not know, or not any more: nobody redirects them. A reset may pass, since it carries nothing. */
-const FORGOTTEN = "tcp flags & (syn | rst) == 0 ct state new,invalid goto forgotten";
+const UNKNOWN_FLOW = "tcp flags & (syn | rst) == 0 ct state new,invalid goto forgotten";
 
 /** They are dropped, not refused: the agent tells conntrack of the connection again (conntrack-restore.ts), and the sender repeats them. */
-function forgottenChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+function unknownFlowChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   // The last one takes what comes from other hosts, whose sockets are not here to be found.
   const listeners = portsText(guard.listenerPorts.slice(0, -1));
   return [
@@ -244,7 +254,7 @@ const repeatChain = (rule: MakeRule): GuardChain => ({
   hook: "",
   rules: [
     rule("counter name forgotten", ""),
-    rule(`quota name ${BELL}`, "wakes the agent"),
+    rule(`quota name ${NOTIFY_QUOTA}`, "wakes the agent"),
     rule("drop", ""),
   ],
 });
@@ -261,7 +271,7 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
     // An app's socket for one of the agent's calls has its mark. Disconnected (connect(2), AF_UNSPEC), it could call any port of this host by an address
     // that is not the host's.
     rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "used again"),
-    ...toTaken(plan, rule, "return"),
+    ...conflictRules(plan, rule, "return"),
     ...(form === "copy" ? [] : [rule(container, "containers")]),
     rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
     rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
@@ -271,7 +281,7 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
   ];
 }
 
-function answerRules({ guard, families }: RedirectPlan, rule: MakeRule): string[] {
+function replyRules({ guard, families }: RedirectPlan, rule: MakeRule): string[] {
   const mark = hex(APP_MARK);
   const byAgent = `meta skuid ${guard.agentUid} meta mark ${mark}`;
   return families.flatMap((ip) => [
@@ -284,13 +294,13 @@ function answerRules({ guard, families }: RedirectPlan, rule: MakeRule): string[
 }
 
 /** An answer is no first packet, so a nat chain never sees it. */
-const copiedAnswers = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
+const copyReplyChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
   plan.guard.hasUdp
     ? [
         {
           name: "answers",
           hook: hooksOf("filter", GUARD_PRIORITY)[1],
-          rules: [rule("meta l4proto != udp return", ""), ...answerRules(plan, rule)],
+          rules: [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)],
         },
       ]
     : [];
@@ -307,11 +317,11 @@ function udpRules(
     ...(form === "copy"
       ? []
       : [
-          ...answerRules(plan, rule),
-          rule(`meta mark ${hex(ANSWER_MARK)} ct label set ${ANSWERED}`, "answers to programs"),
+          ...replyRules(plan, rule),
+          rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "answers to programs"),
         ]),
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
-    ...toTaken(plan, rule, "return"),
+    ...conflictRules(plan, rule, "return"),
     rule(`${marked} return`, "redirected"),
     // A user's tools may set marks (mtr, ping -m), so this one counts only where the chain `names` looks again.
     ...(resolvers.length > 0
@@ -338,23 +348,24 @@ function udpRules(
     ],
     output: [
       rule("meta l4proto udp goto udp_sent", ""),
-      ...(form === "copy" ? [] : [rule(QUOTING, "quotes an answer")]),
+      ...(form === "copy" ? [] : [rule(DROP_QUOTING_ICMP, "quotes an answer")]),
     ],
     input: [rule("meta l4proto udp goto udp_arrived", "")],
   };
 }
 
 /** The guard made anew, with its sets still empty. The kernel enters no chain that asks them before the second line, and the copy stands meanwhile. */
-function skeleton(plan: RedirectPlan, form: GuardForm, isThere: boolean): string[] {
+function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[] {
   const table = GUARD_TABLE[form];
   const flags = form === "held" ? ["flags owner"] : [];
   // A chain must stand before another one names it.
   const chains = guardChains(plan, form);
-  const isEntered = ({ name, hook }: GuardChain): boolean => hook !== "" && !name.startsWith(SHOWN);
+  const isEntered = ({ name, hook }: GuardChain): boolean =>
+    hook !== "" && !name.startsWith(ORIG_DST_PREFIX);
   const textOf = ({ name, hook, rules }: GuardChain): string =>
     `chain ${name} { ${hook} ${rules.join("; ")}; }`;
   const called = [
-    ...["counter refused { }", "counter forgotten { }", `quota ${BELL} { over 1 bytes }`],
+    ...["counter refused { }", "counter forgotten { }", `quota ${NOTIFY_QUOTA} { over 1 bytes }`],
     ...Object.entries(GUARD_SETS).map(([name, type]) => `set ${name} { ${type} }`),
     ...Object.entries(REFUSED_SETS).map(
       ([name, type]) =>
@@ -369,7 +380,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, isThere: boolean): string
   ];
   const entered = chains.filter(isEntered).map(textOf);
   return [
-    `${isThere ? `delete table ${table}; ` : ""}table ${table} { ${[...flags, ...called].join("; ")}; }`,
+    `${exists ? `delete table ${table}; ` : ""}table ${table} { ${[...flags, ...called].join("; ")}; }`,
     `table ${table} { ${[...flags, ...entered].join("; ")}; }`,
   ];
 }
@@ -392,9 +403,9 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
     endpoints_ip: elementsOf(plan.endpoints, false),
     endpoints_ip6: elementsOf(plan.endpoints, true),
-    taken_ip: elementsOf(plan.guard.taken, false),
-    taken_ip6: elementsOf(plan.guard.taken, true),
-    asked_ports: plan.guard.askedPorts.map((port) => `${port}`),
+    taken_ip: elementsOf(plan.guard.portConflicts, false),
+    taken_ip6: elementsOf(plan.guard.portConflicts, true),
+    asked_ports: plan.guard.tproxyPorts.map((port) => `${port}`),
     bridges: plan.guard.containerBridges,
   };
 }
@@ -405,10 +416,10 @@ export function guardCommands(
   form: GuardForm,
   view: TableView | undefined,
 ): string[] {
-  const isKept = hasSkeleton(plan, form, view);
+  const isSkeletonCurrent = hasSkeleton(plan, form, view);
   const planned = plannedElements(plan);
   const elements = (Object.keys(GUARD_SETS) as GuardSet[]).flatMap((set) => {
-    const now = (isKept ? view?.sets.get(set) : undefined) ?? new Set<string>();
+    const now = (isSkeletonCurrent ? view?.sets.get(set) : undefined) ?? new Set<string>();
     const wanted = new Set(planned[set]);
     const missing = [...wanted].filter((one) => !now.has(one));
     const surplus = [...now].filter((one) => !wanted.has(one));
@@ -421,7 +432,7 @@ export function guardCommands(
       ...linesOf(`delete ${name}`, texts(surplus)),
     ];
   });
-  return isKept ? elements : [...skeleton(plan, form, view !== undefined), ...elements];
+  return isSkeletonCurrent ? elements : [...skeleton(plan, form, view !== undefined), ...elements];
 }
 
 export const endpointCommands = (

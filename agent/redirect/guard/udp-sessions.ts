@@ -14,7 +14,7 @@ const BEFORE_MANGLE = -151;
 export function sessionChains(
   { backend, guard }: RedirectPlan,
   rule: MakeRule,
-  leaveTaken: readonly string[],
+  skipConflicts: readonly string[],
 ): GuardChain[] {
   if (backend === "nft" || guard.udpPorts.length === 0) return [];
   const [, inbound = 0] = guard.listenerPorts.at(-1) ?? [];
@@ -26,5 +26,5 @@ export function sessionChains(
     ),
   );
   const hook = `type filter hook prerouting priority ${BEFORE_MANGLE}; policy accept;`;
-  return [{ name: "sessions", hook, rules: [...leaveTaken, ...toAgent] }];
+  return [{ name: "sessions", hook, rules: [...skipConflicts, ...toAgent] }];
 }

@@ -3,19 +3,19 @@
 // Who sends is known by address. No answer proves it, so it must at least belong to the network behind the bridge.
 
 import { CONTAINER_MARK } from "../../os/sys/marks.ts";
-import { arrived, tried } from "./containers.ts";
+import { arrivalRules, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 
-const isCarried = ({ backend, containerBridges }: RedirectInput): boolean =>
+const isSupported = ({ backend, containerBridges }: RedirectInput): boolean =>
   backend === "nft" && containerBridges.length > 0;
 
 const markOf = ({ containerPort }: RedirectInput): number => CONTAINER_MARK + containerPort;
 
 /** Where TPROXY is asked. */
 export const fromContainers = (input: RedirectInput): Rule[] =>
-  isCarried(input)
+  isSupported(input)
     ? [
         {
           matches: [udp, { is: "not_in_loopback" }, { is: "marked", mark: markOf(input) }],
@@ -27,7 +27,7 @@ export const fromContainers = (input: RedirectInput): Rule[] =>
 
 /** Entered before TPROXY is asked: of chains with the same hook and priority, the kernel enters the last one first. */
 export function planContainerDatagrams(input: RedirectInput, withDns: boolean): Chain[] {
-  if (!isCarried(input)) return [];
+  if (!isSupported(input)) return [];
   const mark = { is: "mark", mark: markOf(input) } as const;
   const apps = rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
   const take = (verdict: Verdict, why: string, ...matches: readonly Match[]): Rule[] =>
@@ -54,7 +54,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       name: "udp_containers_in",
       table: "mangle",
       entry: undefined,
-      rules: tried("datagrams", mark),
+      rules: probeRules("datagrams", mark),
     },
     {
       name: "udp_containers",
@@ -72,7 +72,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       name: "udp_arrivals",
       table: "last",
       entry: { hook: "input", matches: [udp, { is: "not_in_loopback" }] },
-      rules: arrived("datagrams", [udp, { is: "marked", mark: markOf(input) }]),
+      rules: arrivalRules("datagrams", [udp, { is: "marked", mark: markOf(input) }]),
     },
   ];
 }

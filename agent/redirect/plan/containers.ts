@@ -8,7 +8,7 @@ import { CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { noteUp } from "./nfqueue.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
-import type { Chain, Match, MemoryName, PortRange, Rule, Verdict } from "./rules.ts";
+import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
 const NAMES_MARK = CONTAINER_MARK + DNS_MARK;
 
@@ -32,7 +32,7 @@ export const holdContainers = (input: RedirectInput): Rule[] =>
   ofBridges(input, { is: "call", chain: "hold_containers" });
 
 /** Before the refusal itself: a firewall that drops what comes in drops that, too. */
-export const tryRefusals = (input: RedirectInput): Rule[] =>
+export const probeRefusals = (input: RedirectInput): Rule[] =>
   ofBridges(input, { is: "learn", set: "tried_tcp" }, { is: "marked", mark: REFUSED_MARK });
 
 /** What `out` takes of the host's own programs. All else is between containers and whom they call. */
@@ -46,7 +46,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       name: "containers_in",
       table: "nat",
       entry: undefined,
-      rules: tried("tcp", redirect, [noteUp]),
+      rules: probeRules("tcp", redirect, [noteUp]),
     },
     {
       name: "containers",
@@ -68,14 +68,14 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
         ...toOthers(input, { is: "call", chain: "held" }),
       ],
     },
-    ...planForgotten(input, apps),
+    ...planUnknownFlows(input, apps),
     ...(withDns ? planDns(input) : []),
     planArrivals(input, withDns),
   ];
 }
 
 /** After `conntrack -F` nobody redirects the packets of a connection that is under way. The agent knows which ones are its own (agent/os/container-conntrack.ts). */
-function planForgotten(input: RedirectInput, apps: readonly PortRange[]): Chain[] {
+function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Chain[] {
   const hold = { is: "call", chain: "held" } as const;
   const toOwn: readonly Match[] = [{ is: "to_ports", ports: apps }, local];
   const { containerPort } = input;
@@ -139,7 +139,7 @@ const planDns = (input: RedirectInput): Chain[] => [
     name: "dns_containers_in",
     table: "mangle",
     entry: undefined,
-    rules: tried("udp", { is: "mark", mark: NAMES_MARK }),
+    rules: probeRules("udp", { is: "mark", mark: NAMES_MARK }),
   },
   {
     name: "dns_containers",
@@ -170,13 +170,13 @@ const planDns = (input: RedirectInput): Chain[] => [
 ];
 
 /** `udp`: of names. Firewalls may let these in and no others. */
-type Tried = "tcp" | "udp" | "datagrams";
+type ProbeKind = "tcp" | "udp" | "datagrams";
 
 /** `take`, and `notes` before, for networks whose packets arrive, and for one packet of those of which that is not known. */
-export function tried(of: Tried, take: Verdict, notes: readonly Rule[] = []): Rule[] {
+export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] = []): Rule[] {
   const leave = { is: "return" } as const;
   const any = of === "tcp" ? tcp : udp;
-  const from = (set: MemoryName): Match[] => [any, { is: "from_remembered", set }];
+  const from = (set: DynamicSetName): Match[] => [any, { is: "from_remembered", set }];
   return [
     ...notes.map((note) => ({
       ...note,
@@ -197,7 +197,7 @@ export function tried(of: Tried, take: Verdict, notes: readonly Rule[] = []): Ru
 }
 
 /** Only networks that were tried are remembered, not whoever dials the agent's port. */
-export const arrived = (of: Tried, matches: readonly Match[]): Rule[] => [
+export const arrivalRules = (of: ProbeKind, matches: readonly Match[]): Rule[] => [
   ...(["tried", "arrives"] as const).map(
     (known): Rule => ({
       matches: [...matches, { is: "from_remembered", set: `${known}_${of}` }],
@@ -221,8 +221,8 @@ function planArrivals({ containerPort, listenerRange }: RedirectInput, withDns: 
     table: "nat",
     entry: { hook: "input", matches: [{ is: "not_in_loopback" }] },
     rules: [
-      ...arrived("tcp", [tcp, { is: "to_ports", ports }]),
-      ...(withDns ? arrived("udp", marked) : []),
+      ...arrivalRules("tcp", [tcp, { is: "to_ports", ports }]),
+      ...(withDns ? arrivalRules("udp", marked) : []),
     ],
   };
 }

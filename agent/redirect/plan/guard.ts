@@ -7,11 +7,11 @@ import {
   appPorts,
   dnsPorts,
   exempt,
-  leaveTaken,
   listenerPorts,
   local,
   ownerRules,
   rangesOf,
+  skipPortConflicts,
   tcp,
   udp,
 } from "./parts.ts";
@@ -94,7 +94,7 @@ export function planRefusals(
   const out: Rule[] = [
     exempt(input),
     { matches: [tcp, { is: "marked", mark: APP_MARK }], verdict, why: "used again" },
-    ...leaveTaken(input, "tcp"),
+    ...skipPortConflicts(input, "tcp"),
     { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
     { matches: [tcp, { is: "to", cidr: input.vip4 }], verdict, why: "virtual IPs" },
   ];
@@ -115,7 +115,7 @@ export function planRefusals(
       name: "refuse_in",
       table: "filter",
       entry: { hook: "input", matches: [...opens, { is: "not_in_loopback" }] },
-      rules: [...leaveTaken(input, "tcp", { is: "bound_socket" }), ...ofApps],
+      rules: [...skipPortConflicts(input, "tcp", { is: "bound_socket" }), ...ofApps],
     },
     ...(withUdp ? planUdpRefusals(input, withDns) : []),
   ];
@@ -131,7 +131,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
   const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
   const out: Rule[] = [
     exempt(input),
-    ...leaveTaken(input, "udp"),
+    ...skipPortConflicts(input, "udp"),
     { matches: [udp, redirected], verdict: leave, why: "redirected" },
     ...(withDns
       ? [
@@ -146,7 +146,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
   ];
   const arrived: Rule[] = [
     { matches: [udp, { is: "transparent_socket" }], verdict: leave, why: "redirected" },
-    ...leaveTaken(input, "udp", { is: "bound_socket" }),
+    ...skipPortConflicts(input, "udp", { is: "bound_socket" }),
     {
       matches: [udp, { is: "in_loopback" }, redirected],
       verdict,

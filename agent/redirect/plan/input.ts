@@ -43,7 +43,7 @@ export interface Exclusions {
 
 export interface RedirectInput {
   /** This host has a firewall that admits whatever was redirected, so it is asked before. See agent/redirect/guard/firewalld.ts. */
-  readonly asksFirewall?: boolean | undefined;
+  readonly consultsFirewall?: boolean | undefined;
   /** This host has no nft, so the guard is made of iptables' rules. */
   readonly guardsByIptables?: boolean | undefined;
   readonly backend: "iptables" | "nft";
@@ -68,7 +68,7 @@ export interface RedirectInput {
   readonly vip6: string;
   readonly endpoints: readonly AddressPort[];
   /** Places of this host at which another program listens than the workload that declared the port; absent: none. */
-  readonly taken?: readonly AddressPort[] | undefined;
+  readonly portConflicts?: readonly AddressPort[] | undefined;
   readonly hasIpv6: boolean;
   readonly exclusions: Exclusions;
   /** Server ports of SSH sessions that are open now: never redirected, whatever the rest says. */
@@ -161,7 +161,7 @@ function checkWorkloads(input: RedirectInput): Problem[] {
       );
     }
     listeners.set(workload.outboundPort, workload.name);
-    problems.push(...checkPlaces(workload, at));
+    problems.push(...checkListenAddresses(workload, at));
     for (const port of [...workload.appPorts, ...(workload.udpPorts ?? [])]) {
       const refusal = refuseAppPort(port, input);
       if (refusal !== undefined)
@@ -171,7 +171,7 @@ function checkWorkloads(input: RedirectInput): Problem[] {
   return problems;
 }
 
-const checkPlaces = ({ listensAt = [] }: RedirectWorkload, at: string): Problem[] =>
+const checkListenAddresses = ({ listensAt = [] }: RedirectWorkload, at: string): Problem[] =>
   listensAt
     .filter(([address, port]) => ipFamily(address) === 0 || address.includes("%") || !isPort(port))
     .map(([address, port]) =>
@@ -277,7 +277,7 @@ function checkAddresses(input: RedirectInput): Problem[] {
     problems.push(problem("vip4", `"${input.vip4}" is no IPv4 range`));
   if (!isCidr(input.vip6) || !input.vip6.includes(":"))
     problems.push(problem("vip6", `"${input.vip6}" is no IPv6 range`));
-  for (const [address, port] of [...input.endpoints, ...(input.taken ?? [])]) {
+  for (const [address, port] of [...input.endpoints, ...(input.portConflicts ?? [])]) {
     if (ipFamily(address) === 0 || address.includes("%") || !isPort(port)) {
       problems.push(problem("endpoints", `"${address}" port ${port} is no endpoint`));
     }

@@ -7,7 +7,7 @@
 
 import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
-import { leaveTaken, local, rangesOf, tcp } from "./parts.ts";
+import { local, rangesOf, skipPortConflicts, tcp } from "./parts.ts";
 import type { Chain, Match, Rule } from "./rules.ts";
 
 const hold = { is: "call", chain: "held" } as const;
@@ -32,7 +32,7 @@ export function planHolds(
   ofContainers: readonly Rule[],
 ): Chain[] {
   const syn = { is: "syn" } as const;
-  const [exempt, ...led] = out.rules;
+  const [exempt, ...redirected] = out.rules;
   const why = "workloads of this host";
   return [
     {
@@ -49,7 +49,10 @@ export function planHolds(
       rules: [
         ...(exempt === undefined ? [] : [exempt]),
         known,
-        ...led.map((rule) => ({ ...rule, verdict: rule.verdict.is === "call" ? hold : leave })),
+        ...redirected.map((rule) => ({
+          ...rule,
+          verdict: rule.verdict.is === "call" ? hold : leave,
+        })),
       ],
     },
     {
@@ -60,7 +63,7 @@ export function planHolds(
       rules: [
         known,
         ...(hasApps(input)
-          ? [...leaveTaken(input, "tcp"), { matches: appsOf(input), verdict: hold, why }]
+          ? [...skipPortConflicts(input, "tcp"), { matches: appsOf(input), verdict: hold, why }]
           : []),
         ...ofContainers,
       ],

@@ -69,14 +69,14 @@ export const listenerPorts = (input: RedirectInput): PortRange[] => [
 ];
 
 /** Where another program listens: one rule for each address. `more`: what else must hold. */
-export function leaveTaken(
-  { taken = [] }: RedirectInput,
+export function skipPortConflicts(
+  { portConflicts = [] }: RedirectInput,
   protocol: "tcp" | "udp",
   ...more: readonly Match[]
 ): Rule[] {
   const ports = new Map<string, number[]>();
-  for (const [address, port, spoken = "tcp"] of taken)
-    if (spoken === protocol) ports.set(address, [...(ports.get(address) ?? []), port]);
+  for (const [address, port, conflictProtocol = "tcp"] of portConflicts)
+    if (conflictProtocol === protocol) ports.set(address, [...(ports.get(address) ?? []), port]);
   return [...ports].map(([address, numbers]) => ({
     matches: [
       { is: "protocol", protocol },

@@ -23,7 +23,7 @@ import {
   holdContainers,
   planContainers,
   planContainersToOpen,
-  tryRefusals,
+  probeRefusals,
 } from "./containers.ts";
 import { planDials } from "./dials.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
@@ -34,12 +34,12 @@ import {
   closedPorts,
   dnsPorts,
   exempt,
-  leaveTaken,
   listenerPorts,
   local,
   meaningOf,
   ownerRules,
   rangesOf,
+  skipPortConflicts,
   tcp,
   udp,
 } from "./parts.ts";
@@ -66,12 +66,12 @@ export interface GuardPlan {
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
   /** See agent/redirect/guard/firewalld.ts. */
-  readonly askedPorts: readonly number[];
+  readonly tproxyPorts: readonly number[];
   readonly containerBridges: readonly string[];
   readonly vip4: string;
   readonly vip6: string;
   /** See RedirectInput. */
-  readonly taken: readonly AddressPort[];
+  readonly portConflicts: readonly AddressPort[];
 }
 
 export interface RedirectPlan {
@@ -109,7 +109,10 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       : []),
     ...(withUdp ? [{ family, is: "udp" } as const] : []),
   ]);
-  const held = { ...input, workloads: input.workloads.map((one) => ({ ...one, openPorts: [] })) };
+  const withoutOpenPorts = {
+    ...input,
+    workloads: input.workloads.map((one) => ({ ...one, openPorts: [] })),
+  };
   return ok({
     backend: input.backend,
     variant: input.variant ?? "default",
@@ -119,11 +122,11 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       // Of chains with the same hook and priority, the kernel enters the last one first: what marks names of containers is further below.
       ...(withDns ? [planDnsIn(input)] : []),
       ...planPublished(input),
-      ...planHolds(held, planOut(held, withDns), holdContainers(input)),
+      ...planHolds(withoutOpenPorts, planOut(withoutOpenPorts, withDns), holdContainers(input)),
       planOut(input, withDns),
       withRefused(input, planOwner(input), [noteUp]),
       ...planContainers(input, withDns),
-      before(tryRefusals(input), withRefused(input, planIn(input), noteApps(input))),
+      before(probeRefusals(input), withRefused(input, planIn(input), noteApps(input))),
       ...(withDns ? [planDns(input)] : []),
       ...(withUdp ? planUdp(input, withDns) : []),
       planCallers(input),
@@ -145,17 +148,17 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       hasUdp: withUdp,
       listenerPorts: [...listenerPorts(input), [input.inboundPort, input.inboundPort]],
       containerPort: input.containerPort,
-      askedPorts: input.asksFirewall === true ? askedPorts(input) : [],
+      tproxyPorts: input.consultsFirewall === true ? tproxyPorts(input) : [],
       containerBridges: input.containerBridges,
       vip4: input.vip4,
       vip6: input.vip6,
-      taken: input.taken ?? [],
+      portConflicts: input.portConflicts ?? [],
     },
     open: planOpen(input),
   });
 }
 
-const askedPorts = ({ workloads }: RedirectInput): number[] => [
+const tproxyPorts = ({ workloads }: RedirectInput): number[] => [
   ...new Set(
     workloads.flatMap((workload) =>
       closedPorts(workload).filter((port) => workload.publishedPorts?.includes(port) !== true),
@@ -170,14 +173,14 @@ function planOpen(input: RedirectInput): Chain[] {
   const matches = [tcp, { is: "to_ports", ports }, local] as const;
   const why = "workloads of this host";
   const inbound = { is: "redirect", port: input.inboundPort } as const;
-  const taken = leaveTaken(input, "tcp");
+  const conflictRules = skipPortConflicts(input, "tcp");
   return [
     withRefused(input, planOwner(input)),
-    { ...OUT, rules: [exempt(input), ...taken, { matches, verdict: toOwner, why }] },
+    { ...OUT, rules: [exempt(input), ...conflictRules, { matches, verdict: toOwner, why }] },
     ...planContainersToOpen(input, ports),
     withRefused(input, {
       ...IN,
-      rules: [...taken, ...fromContainers(input), { matches, verdict: inbound, why }],
+      rules: [...conflictRules, ...fromContainers(input), { matches, verdict: inbound, why }],
     }),
   ];
 }
@@ -200,7 +203,7 @@ const toOwner = { is: "call", chain: "owner" } as const;
 
 function planOut(input: RedirectInput, withDns: boolean): Chain {
   const apps = appPorts(input);
-  const rules: Rule[] = [exempt(input), ...ownListeners(input), ...leaveTaken(input, "tcp")];
+  const rules: Rule[] = [exempt(input), ...ownListeners(input), ...skipPortConflicts(input, "tcp")];
   if (withDns) {
     rules.push({
       matches: [tcp, dnsPorts, { is: "in_set", set: "dns" }],
@@ -309,7 +312,7 @@ function planOwner(input: RedirectInput): Chain {
 
 function planIn(input: RedirectInput): Chain {
   const apps = appPorts(input);
-  const rules = [...leaveTaken(input, "tcp"), ...fromContainers(input)];
+  const rules = [...skipPortConflicts(input, "tcp"), ...fromContainers(input)];
   if (apps.length > 0) {
     rules.push({
       matches: [tcp, { is: "to_ports", ports: apps }, local],

@@ -11,7 +11,7 @@ export type SetName = "endpoints" | "dns" | "callers" | "up";
 
 /** Kernel sets of networks (of an IPv4 address its /24, of IPv6 its /64) that rules themselves fill, by what they send: whether it arrives here
  *  is known, or was tried. */
-export type MemoryName = `${"arrives" | "tried"}_${"tcp" | "udp" | "datagrams"}`;
+export type DynamicSetName = `${"arrives" | "tried"}_${"tcp" | "udp" | "datagrams"}`;
 /** How long each is remembered after its last packet. A firewall that was opened or closed is noticed by then. */
 export const REMEMBERED_SECONDS = { arrives: 10, tried: 600 } as const;
 
@@ -39,7 +39,7 @@ export type Match =
   | { readonly is: "led_to"; readonly range: PortRange }
   /** The destination is; or, with `side`, the sender. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
-  | { readonly is: "from_remembered"; readonly set: MemoryName }
+  | { readonly is: "from_remembered"; readonly set: DynamicSetName }
   | { readonly is: "out_loopback" }
   | { readonly is: "in_loopback" }
   | { readonly is: "not_in_loopback" }
@@ -73,7 +73,7 @@ export type Verdict =
   /** Other programs' rules in the same table are not asked. */
   | { readonly is: "accept" }
   /** Adds the sender's network, or renews it, or takes it away; the next rule follows. */
-  | { readonly is: "learn" | "forget"; readonly set: MemoryName }
+  | { readonly is: "learn" | "forget"; readonly set: DynamicSetName }
   /** To a transparent socket on loopback at that port; dropped where there is none. */
   | { readonly is: "tproxy"; readonly port: number }
   /** Adds the packet's sender or destination to `callers`, or renews it; the next rule follows. */
@@ -143,8 +143,8 @@ export type ChainName =
   | "refuse_udp_in";
 
 /** The memories that these chains fill. */
-export function memoriesOf({ chains }: { readonly chains: readonly Chain[] }): {
-  readonly set: MemoryName;
+export function dynamicSetsOf({ chains }: { readonly chains: readonly Chain[] }): {
+  readonly set: DynamicSetName;
   readonly seconds: number;
 }[] {
   const verdicts = chains.flatMap(({ rules }) => rules.map(({ verdict }) => verdict));

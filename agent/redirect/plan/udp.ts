@@ -3,7 +3,7 @@
 import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
-import { dnsPorts, exempt, leaveTaken, local, ownerRules, rangesOf, udp } from "./parts.ts";
+import { dnsPorts, exempt, local, ownerRules, rangesOf, skipPortConflicts, udp } from "./parts.ts";
 import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
 export const udpPorts = (input: RedirectInput): PortRange[] =>
@@ -18,7 +18,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
   const rules: Rule[] = [
     ...(ports.length > 0 ? callerRules(input) : []),
     exempt(input),
-    ...leaveTaken(input, "udp"),
+    ...skipPortConflicts(input, "udp"),
   ];
   if (withDns)
     rules.push({
@@ -68,7 +68,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
         why: "the agent has it",
       });
     arrivals.push(
-      ...leaveTaken(input, "udp", { is: "not_in_loopback" }),
+      ...skipPortConflicts(input, "udp", { is: "not_in_loopback" }),
       {
         matches: [...fromOthers, { is: "reply" }],
         verdict: { is: "return" },
@@ -80,7 +80,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
         why: "workloads of this host",
       },
     );
-    rules.push(...answerRules(ports));
+    rules.push(...replyRules(ports));
   }
   arrivals.push({
     matches: [udp, { is: "to_ports", ports: [[0, 0]] }],
@@ -104,12 +104,14 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
       rules: arrivals,
     },
     ...planContainerDatagrams(input, withDns),
-    ...(ports.length > 0 && input.containerBridges.length > 0 ? planKept(input, ports) : []),
+    ...(ports.length > 0 && input.containerBridges.length > 0
+      ? planKeepDestination(input, ports)
+      : []),
   ];
 }
 
 /** TPROXY changes no address, so a container runtime would still lead them on to the container whose published port that is. */
-function planKept(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
+function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
   const why = "published ports";
   const verdict = { is: "keep_destination" } as const;
   const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
@@ -125,7 +127,7 @@ function planKept(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
       table: "nat",
       entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }] },
       rules: [
-        ...leaveTaken(input, "udp"),
+        ...skipPortConflicts(input, "udp"),
         { matches: [udp, { is: "to_ports", ports }, local], verdict, why },
       ],
     },
@@ -175,16 +177,16 @@ function callerRules({ agentUid }: RedirectInput): Rule[] {
 
 /** TCP's answers carry the mark by themselves (tcp_fwmark_accept), datagrams do not. These rules come last: the last mark holds. Conntrack must not keep
  *  it: what the agent answers to the caller himself is of the same connection. */
-function answerRules(ports: readonly PortRange[]): Rule[] {
+function replyRules(ports: readonly PortRange[]): Rule[] {
   const why = "answers to callers";
-  const answers: readonly Match[] = [
+  const replies: readonly Match[] = [
     udp,
     { is: "from_ports", ports },
     { is: "in_set", set: "callers" },
   ];
   return [
-    { matches: answers, verdict: { is: "remember", side: "to" }, why },
-    { matches: answers, verdict: { is: "mark", mark: APP_MARK }, why },
-    { matches: answers, verdict: { is: "accept" }, why },
+    { matches: replies, verdict: { is: "remember", side: "to" }, why },
+    { matches: replies, verdict: { is: "mark", mark: APP_MARK }, why },
+    { matches: replies, verdict: { is: "accept" }, why },
   ];
 }

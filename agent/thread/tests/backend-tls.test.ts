@@ -5,30 +5,30 @@ import { createServer, type Server } from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
 import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
-import { testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
-import { toldByTls } from "../../../test/support/security/tls-client-info.ts";
+import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { tlsClientInfo } from "../../../test/support/security/tls-client-info.ts";
 import { backendTlsPolicySpec } from "../../api/gateway-api/backend-tls-policy.ts";
 
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let port: number;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  const { authority, directory } = edge;
-  await edge.keep("known");
-  await edge.keep("own", "edge.example.com");
-  await edge.keep("strangers");
-  await Bun.write(`${directory}/strangers/ca.crt`, (await testAuthority("another root")).pem);
-  const leaf = await testLeaf(authority, ["a.example.com", "spiffe://example.com/app"]);
+  edge = await RealGateway.start();
+  const { ca, directory } = edge;
+  await edge.addCredential("known");
+  await edge.addCredential("own", "edge.example.com");
+  await edge.addCredential("strangers");
+  await Bun.write(`${directory}/strangers/ca.crt`, (await testCa("another root")).pem);
+  const leaf = await testLeaf(ca, ["a.example.com", "spiffe://example.com/app"]);
   app = createServer(
     {
-      ...{ cert: leaf.certificates.join("\n"), key: leaf.keyPem, ca: authority.pem },
+      ...{ cert: leaf.certificates.join("\n"), key: leaf.keyPem, ca: ca.pem },
       ...{ requestCert: true, rejectUnauthorized: false },
     },
     (socket) => {
-      const body = toldByTls(socket);
+      const body = tlsClientInfo(socket);
       socket.on("error", () => {});
       socket.on("data", () =>
         socket.write(`HTTP/1.1 200 OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`),
@@ -60,7 +60,7 @@ spec: ${JSON.stringify({ targetRefs: [{ ...TARGET, ...target }], validation: { h
 `;
 
 /** What a client of the gateway gets: the app's word on how it was called, or a status. `more`: of the Gateway. `declared`: as what the app is. */
-async function answer(yaml: string, more = "", declared = "web.test"): Promise<string> {
+async function responseFor(yaml: string, more = "", declared = "web.test"): Promise<string> {
   const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
   edge.use(
     appAt("web", (app.address() as AddressInfo).port).replace("web.test", declared) +
@@ -113,17 +113,17 @@ test("a backend is called as its policy says, and nobody gets through where it d
     ["sectionName", policy(KNOWN, { target: { sectionName: "http" } }), SERVED],
   ];
   const got: unknown[] = [];
-  for (const [what, yaml] of cases) got.push([what, await answer(yaml)]);
-  expect(got).toEqual(cases.map(([what, , expected]) => [what, expected]));
+  for (const [name, yaml] of cases) got.push([name, await responseFor(yaml)]);
+  expect(got).toEqual(cases.map(([name, , expected]) => [name, expected]));
 });
 
 test("without a policy for it the backend is called in plaintext", async () => {
-  const plain = await answer("");
+  const plain = await responseFor("");
   expect(plain).not.toBe(SERVED);
   for (const target of [{ sectionName: "other" }, { name: "other" }])
-    expect(await answer(policy(KNOWN, { target }))).toBe(plain);
+    expect(await responseFor(policy(KNOWN, { target }))).toBe(plain);
   const elsewhere = policy(KNOWN).replace("{ name: web }", "{ name: web, namespace: other }");
-  expect(await answer(elsewhere)).toBe(plain);
+  expect(await responseFor(elsewhere)).toBe(plain);
 });
 
 test("a policy for a wildcard's entry holds for a name below it that has rules of its own", async () => {
@@ -134,15 +134,19 @@ metadata: { name: web }
 spec: { host: web.test, trafficPolicy: { loadBalancer: { simple: RANDOM } } }
 ---
 `;
-  expect(await answer(policy(KNOWN) + rule, "", "'*.test'")).toBe(SERVED);
+  expect(await responseFor(policy(KNOWN) + rule, "", "'*.test'")).toBe(SERVED);
 });
 
 test("of two policies the first holds, and one for the port goes before one for the service", async () => {
   const wrong = { ...KNOWN, hostname: "b.example.com" };
-  expect(await answer(policy(KNOWN, { name: "a" }) + policy(wrong, { name: "b" }))).toBe(SERVED);
-  expect(await answer(policy(wrong, { name: "a" }) + policy(KNOWN, { name: "b" }))).toBe("503");
+  expect(await responseFor(policy(KNOWN, { name: "a" }) + policy(wrong, { name: "b" }))).toBe(
+    SERVED,
+  );
+  expect(await responseFor(policy(wrong, { name: "a" }) + policy(KNOWN, { name: "b" }))).toBe(
+    "503",
+  );
   const exact = policy(KNOWN, { name: "b", target: { sectionName: "http" } });
-  expect(await answer(policy(wrong, { name: "a" }) + exact)).toBe(SERVED);
+  expect(await responseFor(policy(wrong, { name: "a" }) + exact)).toBe(SERVED);
 });
 
 test("a DestinationRule with `tls` for the service holds in the policy's place", async () => {
@@ -154,17 +158,19 @@ spec: { host: web.test, trafficPolicy: ${trafficPolicy} }
 ---
 `;
   const skips = "{ tls: { mode: SIMPLE, sni: c.example.com, insecureSkipVerify: true } }";
-  expect(await answer(policy(KNOWN) + rule(skips))).toBe("c.example.com nobody");
-  expect(await answer(policy(KNOWN) + rule("{ loadBalancer: { simple: RANDOM } }"))).toBe(SERVED);
+  expect(await responseFor(policy(KNOWN) + rule(skips))).toBe("c.example.com nobody");
+  expect(await responseFor(policy(KNOWN) + rule("{ loadBalancer: { simple: RANDOM } }"))).toBe(
+    SERVED,
+  );
 });
 
 test("backends are shown the Gateway's certificate, and are not called where it may not use that", async () => {
   const ref = (more = "") => `{ clientCertificateRef: { name: own${more} } }`;
-  const shown = `${HOSTNAME} DNS:edge.example.com`;
-  expect(await answer(policy(KNOWN), `, tls: { backend: ${ref()} }`)).toBe(shown);
-  expect(await answer(policy(KNOWN), `, backendTLS: ${ref()}`)).toBe(shown);
-  const far = `, tls: { backend: ${ref(", namespace: certs")} }`;
-  expect(await answer(policy(KNOWN), far)).toBe("500");
+  const withCertificate = `${HOSTNAME} DNS:edge.example.com`;
+  expect(await responseFor(policy(KNOWN), `, tls: { backend: ${ref()} }`)).toBe(withCertificate);
+  expect(await responseFor(policy(KNOWN), `, backendTLS: ${ref()}`)).toBe(withCertificate);
+  const crossNamespace = `, tls: { backend: ${ref(", namespace: certs")} }`;
+  expect(await responseFor(policy(KNOWN), crossNamespace)).toBe("500");
   const grant = `
 apiVersion: gateway.networking.k8s.io/v1
 kind: ReferenceGrant
@@ -174,13 +180,13 @@ spec:
   to: [{ group: "", kind: Secret }]
 ---
 `;
-  expect(await answer(policy(KNOWN) + grant, far)).toBe(shown);
+  expect(await responseFor(policy(KNOWN) + grant, crossNamespace)).toBe(withCertificate);
 });
 
 test("connections of a TCPRoute go on by TLS too", async () => {
   const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
   const attached = `{ parentRefs: [{ name: public }], rules: [{ backendRefs: [${backend}] }] }`;
-  const heard = async (yaml: string): Promise<string> => {
+  const received = async (yaml: string): Promise<string> => {
     edge.use(
       appAt("web", (app.address() as AddressInfo).port) +
         gateway(`[{ name: raw, port: ${port}, protocol: TCP }]`) +
@@ -198,8 +204,8 @@ test("connections of a TCPRoute go on by TLS too", async () => {
       client.once("close", () => resolve("closed"));
     });
   };
-  expect(await heard(policy(KNOWN))).toBe(SERVED);
-  expect(await heard(policy({ ...KNOWN, hostname: "b.example.com" }))).toBe("closed");
+  expect(await received(policy(KNOWN))).toBe(SERVED);
+  expect(await received(policy({ ...KNOWN, hostname: "b.example.com" }))).toBe("closed");
 });
 
 test("every optional field has a case", () => {

@@ -5,14 +5,14 @@ import type { AddressInfo } from "node:net";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
 import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { askEdgeAt } from "../../../test/support/gateway/gateway-client.ts";
-import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
-import { type TestLeaf, testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { requestGatewayAt } from "../../../test/support/gateway/gateway-client.ts";
+import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+import { type TestLeaf, testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
 import { gatewayTls } from "../../api/gateway-api/listener-tls.ts";
 import { CIPHER_SUITES, TERMINATE_MODE } from "../../api/schema/policy-values.ts";
 
 const NAME = "shop.example.com";
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let port: number;
 /** Clients: one of the edge's own authority, one of another, and one without a certificate. */
@@ -20,14 +20,14 @@ let ann: TestLeaf;
 let eve: TestLeaf;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  await edge.keep("shop", NAME);
-  await edge.keep("clients");
-  await edge.keep("strangers");
-  const stranger = await testAuthority("another root");
-  await Bun.write(`${edge.directory}/strangers/ca.crt`, stranger.pem);
-  ann = await testLeaf(edge.authority, ["ann.example.com"]);
-  eve = await testLeaf(stranger, ["eve.example.com"]);
+  edge = await RealGateway.start();
+  await edge.addCredential("shop", NAME);
+  await edge.addCredential("clients");
+  await edge.addCredential("strangers");
+  const foreignCa = await testCa("another root");
+  await Bun.write(`${edge.directory}/strangers/ca.crt`, foreignCa.pem);
+  ann = await testLeaf(edge.ca, ["ann.example.com"]);
+  eve = await testLeaf(foreignCa, ["eve.example.com"]);
   app = createServer((request, response) =>
     response.end(request.headers["x-forwarded-client-cert"] === undefined ? "bare" : "shown"),
   );
@@ -54,27 +54,27 @@ async function outcome({ tls, listener, protocol = "HTTPS", more = "" }: Wanted)
   const listeners = JSON.stringify([{ name: "https", port, protocol, tls: own }]);
   const backend = `{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }`;
   const attached = `{ parentRefs: [{ name: public }], rules: [{ backendRefs: [${backend}] }] }`;
-  const leads =
+  const routes =
     protocol === "TLS" ? route(attached).replace("HTTPRoute", "TCPRoute") : route(attached);
   const spec = tls === undefined ? "" : `, tls: ${JSON.stringify(tls)}`;
   const { port: at } = app.address() as AddressInfo;
-  edge.use(appAt("web", at) + gateway(listeners, spec) + leads + more);
-  const ask = (as?: TestLeaf) =>
-    askEdgeAt(port, NAME, { ca: edge.authority.pem, ...(as === undefined ? {} : { as }) });
-  return [await ask(ann), await ask(eve), await ask()].join(" ");
+  edge.use(appAt("web", at) + gateway(listeners, spec) + routes + more);
+  const connectWith = (as?: TestLeaf) =>
+    requestGatewayAt(port, NAME, { ca: edge.ca.pem, ...(as === undefined ? {} : { as }) });
+  return [await connectWith(ann), await connectWith(eve), await connectWith()].join(" ");
 }
 
 const named = (name: string, more: object = {}) => ({
   validation: { caCertificateRefs: [{ group: "", kind: "ConfigMap", name }], ...more },
 });
-const NOT_ASKED = "bare bare bare";
+const NOT_REQUESTED = "bare bare bare";
 
 test("clients are asked for a certificate as `tls.frontend` says, and at a port as `perPort` does", async () => {
-  const strangers = named("strangers");
+  const foreign = named("strangers");
   const cases: readonly (readonly [string, Wanted, string])[] = [
-    ["nothing", {}, NOT_ASKED],
+    ["nothing", {}, NOT_REQUESTED],
     ["default", { tls: { frontend: { default: named("clients") } } }, "shown refused refused"],
-    ["another authority", { tls: { frontend: { default: strangers } } }, "refused shown refused"],
+    ["another authority", { tls: { frontend: { default: foreign } } }, "refused shown refused"],
     [
       "mode",
       { tls: { frontend: { default: named("clients", { mode: "AllowInsecureFallback" }) } } },
@@ -82,19 +82,19 @@ test("clients are asked for a certificate as `tls.frontend` says, and at a port 
     ],
     [
       "perPort",
-      { tls: { frontend: { default: named("clients"), perPort: [{ port, tls: strangers }] } } },
+      { tls: { frontend: { default: named("clients"), perPort: [{ port, tls: foreign }] } } },
       "refused shown refused",
     ],
     [
       "perPort without validation",
       { tls: { frontend: { default: named("clients"), perPort: [{ port, tls: {} }] } } },
-      NOT_ASKED,
+      NOT_REQUESTED,
     ],
     [
       "perPort of another port",
       {
         tls: {
-          frontend: { default: named("clients"), perPort: [{ port: port - 1, tls: strangers }] },
+          frontend: { default: named("clients"), perPort: [{ port: port - 1, tls: foreign }] },
         },
       },
       "shown refused refused",
@@ -102,7 +102,7 @@ test("clients are asked for a certificate as `tls.frontend` says, and at a port 
     [
       "a listener's own word",
       {
-        tls: { frontend: { default: strangers } },
+        tls: { frontend: { default: foreign } },
         listener: { frontendValidation: named("clients").validation },
       },
       "shown refused refused",
@@ -114,15 +114,15 @@ test("clients are asked for a certificate as `tls.frontend` says, and at a port 
     ],
   ];
   const got: unknown[] = [];
-  for (const [what, wanted] of cases) got.push([what, await outcome(wanted)]);
-  expect(got).toEqual(cases.map(([what, , expected]) => [what, expected]));
+  for (const [name, wanted] of cases) got.push([name, await outcome(wanted)]);
+  expect(got).toEqual(cases.map(([name, , expected]) => [name, expected]));
 });
 
 test("`options` ask for certificates and choose ciphers, as Istio reads them", async () => {
   const mode = (wanted: string, more: object = {}): Wanted => ({
     listener: { options: { [TERMINATE_MODE]: wanted }, ...more },
   });
-  expect(await outcome(mode("SIMPLE"))).toBe(NOT_ASKED);
+  expect(await outcome(mode("SIMPLE"))).toBe(NOT_REQUESTED);
   expect(await outcome(mode("MUTUAL"))).toBe("shown refused refused");
   expect(await outcome(mode("OPTIONAL_MUTUAL"))).toBe("shown refused bare");
   expect(await outcome(mode("ISTIO_MUTUAL"))).toBe("refused refused refused");
@@ -130,19 +130,19 @@ test("`options` ask for certificates and choose ciphers, as Istio reads them", a
   expect(await outcome(mode("MUTUAL", { frontendValidation }))).toBe("refused shown refused");
   expect(await outcome(mode("SIMPLE", { frontendValidation }))).toBe("refused shown refused");
   const [first, second] = ["ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"];
-  const ask = (ciphers: string) =>
-    askEdgeAt(port, NAME, { ca: edge.authority.pem, maxVersion: "TLSv1.2", ciphers });
+  const connectWith = (ciphers: string) =>
+    requestGatewayAt(port, NAME, { ca: edge.ca.pem, maxVersion: "TLSv1.2", ciphers });
   await outcome({
     listener: { options: { [CIPHER_SUITES]: `${second}, TLS_AES_128_GCM_SHA256` } },
   });
-  expect([await ask(first), await ask(second)]).toEqual(["refused", "bare"]);
+  expect([await connectWith(first), await connectWith(second)]).toEqual(["refused", "bare"]);
   await outcome({});
-  expect([await ask(first), await ask(second)]).toEqual(["bare", "bare"]);
+  expect([await connectWith(first), await connectWith(second)]).toEqual(["bare", "bare"]);
 });
 
 test("`tls.frontend` holds for HTTPS alone", async () => {
   const tls = { frontend: { default: named("clients") } };
-  expect(await outcome({ tls, protocol: "TLS" })).toBe(NOT_ASKED);
+  expect(await outcome({ tls, protocol: "TLS" })).toBe(NOT_REQUESTED);
 });
 
 test("authorities of another namespace need a ReferenceGrant: without it the port is closed", async () => {
@@ -164,9 +164,9 @@ spec:
 
 test("of several certificates a client is shown the one for the name that it asks for", async () => {
   const names = ["*.example.com", "*.test.example.com", "other.example.com"];
-  for (const [i, name] of names.entries()) await edge.keep(`c${i}`, name);
+  for (const [i, name] of names.entries()) await edge.addCredential(`c${i}`, name);
   await outcome({ listener: { certificateRefs: names.map((_, i) => ({ name: `c${i}` })) } });
-  const served = (host: string) => askEdgeAt(port, host, { ca: edge.authority.pem });
+  const served = (host: string) => requestGatewayAt(port, host, { ca: edge.ca.pem });
   for (const host of ["a.example.com", "a.test.example.com", "other.example.com"])
     expect([host, await served(host)]).toEqual([host, "bare"]);
   expect(await served("a.b.example.com")).toBe("refused"); // no certificate is for it

@@ -7,10 +7,10 @@ import { connect } from "node:http2";
 import type { AddressInfo } from "node:net";
 import tls from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
-import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
+import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
 import {
   type TestLeaf,
-  testAuthority,
+  testCa,
   testLeaf,
   testRevocations,
 } from "../../../test/support/security/test-pki.ts";
@@ -22,7 +22,7 @@ const NAMED = "named.example.com";
 const OPTIONAL = "optional.example.com";
 const LISTED = "listed.example.com";
 const ADMIN = "admin.example.org";
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let port: number;
 let ann: TestLeaf;
@@ -65,19 +65,19 @@ spec:
 `;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  await edge.keep("shop", "*.example.com");
+  edge = await RealGateway.start();
+  await edge.addCredential("shop", "*.example.com");
   app = createServer(({ headers, url }, response) => {
     const fields = TLS_FIELDS.map(([name]) => `${headers[name]}`.slice(1, -1));
-    const told = url === "/tls" ? JSON.stringify(fields) : headers["x-forwarded-client-cert"];
-    response.end(`told: ${told ?? "nothing"}`);
+    const seenByApp = url === "/tls" ? JSON.stringify(fields) : headers["x-forwarded-client-cert"];
+    response.end(`told: ${seenByApp ?? "nothing"}`);
   });
   await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
   port = await freePort();
   edge.use(resources());
-  ann = await testLeaf(edge.authority, ["spiffe://elsewhere/ann"]);
-  bob = await testLeaf(edge.authority, ["spiffe://elsewhere/bob"]);
-  const revoked = await testRevocations(edge.authority, bob.certificates);
+  ann = await testLeaf(edge.ca, ["spiffe://elsewhere/ann"]);
+  bob = await testLeaf(edge.ca, ["spiffe://elsewhere/bob"]);
+  const revoked = await testRevocations(edge.ca, bob.certificates);
   writeFileSync(`${edge.directory}/revoked.pem`, revoked);
 });
 afterAll(() => {
@@ -88,14 +88,14 @@ afterAll(() => {
 const sessions: Buffer[] = [];
 
 /** The certificate field that the app receives for a client with this certificate, or `refused`. */
-async function told(
+async function seenByApp(
   host: string,
   leaf?: TestLeaf,
   options: tls.ConnectionOptions = {},
   path = "/",
 ): Promise<string> {
   const own = leaf && { cert: leaf.certificates.join("\n"), key: leaf.keyPem };
-  const to = { host: "127.0.0.1", port, servername: host, ca: edge.authority.pem };
+  const to = { host: "127.0.0.1", port, servername: host, ca: edge.ca.pem };
   const client = tls.connect({ ...to, ...own, ...options });
   client.on("session", (session) => sessions.push(session));
   client.write(`GET ${path} HTTP/1.1\r\nhost: ${host}\r\nconnection: close\r\n\r\n`);
@@ -109,59 +109,59 @@ async function told(
 }
 
 test("those of the authority come in where a certificate is wanted, and the app learns who they are", async () => {
-  expect(await told(INNER, ann)).toMatch(/^Hash=[0-9a-f]{64};Cert="-----BEGIN/);
-  expect(await told(OPTIONAL, ann)).toStartWith("Hash=");
-  expect(await told(OPTIONAL)).toBe("nothing");
-  expect(await told(OPEN, ann)).toBe("nothing");
+  expect(await seenByApp(INNER, ann)).toMatch(/^Hash=[0-9a-f]{64};Cert="-----BEGIN/);
+  expect(await seenByApp(OPTIONAL, ann)).toStartWith("Hash=");
+  expect(await seenByApp(OPTIONAL)).toBe("nothing");
+  expect(await seenByApp(OPEN, ann)).toBe("nothing");
 });
 
 test("those without one, of another authority, or too late do not", async () => {
-  const other = await testAuthority();
+  const other = await testCa();
   const wrong = [
     undefined,
     await testLeaf(other, ["spiffe://elsewhere/ann"]),
-    await testLeaf(edge.authority, ["spiffe://elsewhere/ann"], -60_000),
+    await testLeaf(edge.ca, ["spiffe://elsewhere/ann"], -60_000),
   ];
-  for (const leaf of wrong) expect(await told(INNER, leaf)).toBe("refused");
-  for (const leaf of wrong.slice(1)) expect(await told(OPTIONAL, leaf)).toBe("refused");
+  for (const leaf of wrong) expect(await seenByApp(INNER, leaf)).toBe("refused");
+  for (const leaf of wrong.slice(1)) expect(await seenByApp(OPTIONAL, leaf)).toBe("refused");
 });
 
 test("a certificate that was revoked lets nobody in", async () => {
-  expect(await told(INNER, bob)).toStartWith("Hash=");
-  expect(await told(LISTED, bob)).toBe("refused");
+  expect(await seenByApp(INNER, bob)).toStartWith("Hash=");
+  expect(await seenByApp(LISTED, bob)).toBe("refused");
   // Deno reads no such list, so nobody comes in there.
-  expect((await told(LISTED, ann)) === "refused").toBe(!isBun);
+  expect((await seenByApp(LISTED, ann)) === "refused").toBe(!isBun);
 });
 
 test("a name counts only where it stands by itself in the certificate", async () => {
-  expect(await told(NAMED, await testLeaf(edge.authority, [ADMIN]))).toStartWith("Hash=");
-  expect(await told(NAMED, ann)).toBe("refused");
-  const forged = await testLeaf(edge.authority, [`http://a, DNS:${ADMIN}, DNS:b`]);
-  expect(await told(NAMED, forged)).toBe("refused");
+  expect(await seenByApp(NAMED, await testLeaf(edge.ca, [ADMIN]))).toStartWith("Hash=");
+  expect(await seenByApp(NAMED, ann)).toBe("refused");
+  const forged = await testLeaf(edge.ca, [`http://a, DNS:${ADMIN}, DNS:b`]);
+  expect(await seenByApp(NAMED, forged)).toBe("refused");
 });
 
 test("a session proves no more than the connection that it began with", async () => {
   for (const maxVersion of ["TLSv1.2", "TLSv1.3"] as const) {
     sessions.length = 0;
-    await told(OPEN, undefined, { maxVersion });
-    await told(OPTIONAL, undefined, { maxVersion });
+    await seenByApp(OPEN, undefined, { maxVersion });
+    await seenByApp(OPTIONAL, undefined, { maxVersion });
     for (const session of [...sessions])
-      expect(await told(INNER, undefined, { maxVersion, session })).toBe("refused");
+      expect(await seenByApp(INNER, undefined, { maxVersion, session })).toBe("refused");
     sessions.length = 0;
-    expect(await told(INNER, ann, { maxVersion })).toStartWith("Hash=");
+    expect(await seenByApp(INNER, ann, { maxVersion })).toStartWith("Hash=");
     for (const session of [...sessions]) {
-      expect(await told(NAMED, undefined, { maxVersion, session })).toBe("refused");
-      expect(await told(INNER, ann, { maxVersion, session })).toStartWith("Hash=");
+      expect(await seenByApp(NAMED, undefined, { maxVersion, session })).toBe("refused");
+      expect(await seenByApp(INNER, ann, { maxVersion, session })).toStartWith("Hash=");
     }
   }
   expect(edge.bugs).toEqual([]);
 });
 
 test("a session does not outlive the certificate that it began with", async () => {
-  const short = await testLeaf(edge.authority, ["spiffe://elsewhere/ann"], 2_000);
+  const short = await testLeaf(edge.ca, ["spiffe://elsewhere/ann"], 2_000);
   sessions.length = 0;
   const isOver = async (session?: Buffer): Promise<boolean> =>
-    (await told(INNER, short, session === undefined ? {} : { session })) === "refused";
+    (await seenByApp(INNER, short, session === undefined ? {} : { session })) === "refused";
   expect(await isOver()).toBe(false);
   const [session] = sessions;
   expect(session).toBeDefined();
@@ -171,7 +171,7 @@ test("a session does not outlive the certificate that it began with", async () =
 
 test("a route tells of a client's certificate and its TLS in fields of its own", async () => {
   const leaf = new X509Certificate(ann.certificates[0] ?? "");
-  const seen = JSON.parse(await told(INNER, ann, { maxVersion: "TLSv1.2" }, "/tls"));
+  const seen = JSON.parse(await seenByApp(INNER, ann, { maxVersion: "TLSv1.2" }, "/tls"));
   const [session, issuer, serial, sha1, pem, from, until] = seen;
   expect(session).toMatch(/^TLSv1.2 ECDHE-ECDSA-\S+$/);
   expect(issuer).toBe(leaf.issuer);
@@ -182,14 +182,14 @@ test("a route tells of a client's certificate and its TLS in fields of its own",
   expect(new X509Certificate(decodeURIComponent(pem)).fingerprint256).toBe(leaf.fingerprint256);
   expect(from).toBe(new Date(leaf.validFrom).toISOString());
   expect(until).toBe(`${Date.parse(leaf.validTo) / 1_000}`);
-  const [other, ...none] = JSON.parse(await told(OPEN, undefined, {}, "/tls"));
+  const [other, ...none] = JSON.parse(await seenByApp(OPEN, undefined, {}, "/tls"));
   expect(other).toStartWith("TLSv1.3 TLS_");
   expect(none.join("")).toBe("");
 });
 
 test("the same of a client that speaks HTTP/2", async () => {
   const client = connect(`https://127.0.0.1:${port}`, {
-    ...{ servername: INNER, ca: edge.authority.pem, ALPNProtocols: ["h2"] },
+    ...{ servername: INNER, ca: edge.ca.pem, ALPNProtocols: ["h2"] },
     ...{ cert: ann.certificates.join("\n"), key: ann.keyPem },
   });
   const request = client.request({ ":path": "/tls", ":authority": INNER });

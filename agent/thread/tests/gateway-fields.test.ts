@@ -5,18 +5,21 @@ import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
-import { type Asking, askEdgeAt } from "../../../test/support/gateway/gateway-client.ts";
-import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
+import {
+  type GatewayRequestOptions,
+  requestGatewayAt,
+} from "../../../test/support/gateway/gateway-client.ts";
+import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
 import {
   type TestLeaf,
-  testAuthority,
+  testCa,
   testLeaf,
   testRevocations,
 } from "../../../test/support/security/test-pki.ts";
 import { gatewaySpec } from "../../api/networking/gateway.ts";
 
 const NAME = "shop.example.com";
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let ann: TestLeaf;
 let bob: TestLeaf;
@@ -24,25 +27,25 @@ let bob: TestLeaf;
 let eve: TestLeaf;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  const { authority, directory } = edge;
-  await edge.keep("shop", NAME);
-  await edge.keep("other", NAME, "other.example.com");
-  await edge.keep("rsa", NAME);
-  const rsa = await testLeaf(authority, [NAME], 3_600_000, "RSA");
+  edge = await RealGateway.start();
+  const { ca, directory } = edge;
+  await edge.addCredential("shop", NAME);
+  await edge.addCredential("other", NAME, "other.example.com");
+  await edge.addCredential("rsa", NAME);
+  const rsa = await testLeaf(ca, [NAME], 3_600_000, "RSA");
   await Bun.write(`${directory}/rsa/tls.crt`, rsa.certificates.join("\n"));
   await Bun.write(`${directory}/rsa/tls.key`, rsa.keyPem);
-  await edge.keep("server-only", NAME);
+  await edge.addCredential("server-only", NAME);
   await Bun.file(`${directory}/server-only/ca.crt`).delete();
-  ann = await testLeaf(authority, ["ann.example.com"]);
-  bob = await testLeaf(authority, ["bob.example.com"]);
-  const stranger = await testAuthority("another root");
-  eve = await testLeaf(stranger, ["eve.example.com"]);
-  await edge.keep("stranger", NAME);
-  await Bun.write(`${directory}/stranger/ca.crt`, stranger.pem);
+  ann = await testLeaf(ca, ["ann.example.com"]);
+  bob = await testLeaf(ca, ["bob.example.com"]);
+  const foreignCa = await testCa("another root");
+  eve = await testLeaf(foreignCa, ["eve.example.com"]);
+  await edge.addCredential("stranger", NAME);
+  await Bun.write(`${directory}/stranger/ca.crt`, foreignCa.pem);
   await Bun.write(
     `${directory}/revoked.pem`,
-    await testRevocations(authority, [bob.certificates[0] ?? ""]),
+    await testRevocations(ca, [bob.certificates[0] ?? ""]),
   );
   app = createServer((_, response) => response.end("served"));
   await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
@@ -58,7 +61,9 @@ interface ServerFields {
 }
 
 /** Serves one such server. Returns a client of it. */
-async function serverWith(fields: ServerFields): Promise<(options?: Asking) => Promise<string>> {
+async function serverWith(
+  fields: ServerFields,
+): Promise<(options?: GatewayRequestOptions) => Promise<string>> {
   const { protocol = "HTTPS", ...others } = fields;
   const port = await freePort();
   const server = { hosts: ["*"], port: { number: port, name: "it", protocol }, ...others };
@@ -78,7 +83,7 @@ kind: VirtualService
 metadata: { name: web }
 spec: ${JSON.stringify(rule)}
 `);
-  return (options) => askEdgeAt(port, NAME, { ca: edge.authority.pem, ...options });
+  return (options) => requestGatewayAt(port, NAME, { ca: edge.ca.pem, ...options });
 }
 
 const SIMPLE = { mode: "SIMPLE", credentialName: "shop" };
@@ -86,7 +91,7 @@ const MUTUAL = { mode: "MUTUAL", credentialName: "shop" };
 const pem = (leaf: TestLeaf) => new X509Certificate(leaf.certificates[0] ?? "");
 
 /** [the field, a server with it, the same without it, who asks, what he gets with it, and without]. */
-type Case = readonly [string, ServerFields, ServerFields, Asking, string, string];
+type Case = readonly [string, ServerFields, ServerFields, GatewayRequestOptions, string, string];
 function cases(): readonly Case[] {
   const files = edge.directory;
   const own = { serverCertificate: `${files}/shop/tls.crt`, privateKey: `${files}/shop/tls.key` };
@@ -104,7 +109,7 @@ function cases(): readonly Case[] {
     field: string,
     having: object,
     lacking: object,
-    ...rest: readonly [Asking, string, string]
+    ...rest: readonly [GatewayRequestOptions, string, string]
   ): Case => [`servers.tls.${field}`, { tls: having }, { tls: lacking }, ...rest];
   return [
     ["servers.bind", { tls: SIMPLE, bind: "127.0.0.3" }, { tls: SIMPLE }, {}, "refused", "served"],
@@ -143,7 +148,7 @@ function cases(): readonly Case[] {
     ),
     tlsCase(
       "caCertificates",
-      { ...other, mode: "MUTUAL", caCertificates: edge.authorityFile },
+      { ...other, mode: "MUTUAL", caCertificates: edge.caFile },
       { ...other, mode: "MUTUAL" },
       { as: ann },
       "served",
@@ -261,10 +266,10 @@ test("each has a case", () => {
 });
 
 test("each changes what a client gets", async () => {
-  for (const [field, having, lacking, asking, withIt, without] of cases()) {
+  for (const [field, having, lacking, options, withIt, without] of cases()) {
     const got = [
-      await (await serverWith(having))(asking),
-      await (await serverWith(lacking))(asking),
+      await (await serverWith(having))(options),
+      await (await serverWith(lacking))(options),
     ];
     expect([field, ...got]).toEqual([field, withIt, without]);
   }

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
 import { freePort } from "../../../test/support/base/free-port.ts";
-import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
+import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
 import { Loop } from "../../os/loop/loop.ts";
 import { setOption } from "../../os/loop/socket.ts";
 import { SO_RCVBUF, SOL_SOCKET } from "../../os/sys/libc.ts";
@@ -36,8 +36,8 @@ function fixReceiveBuffer(socket: tls.TLSSocket): void {
 }
 
 test("a broken answer does not discard the pipelined answer before it", async () => {
-  const edge = await RealEdge.start();
-  await edge.keep("shop", NAME);
+  const edge = await RealGateway.start();
+  await edge.addCredential("shop", NAME);
   const app = createServer((socket) => {
     socket.on("error", () => {});
     socket.on("data", (request) => {
@@ -49,7 +49,7 @@ test("a broken answer does not discard the pipelined answer before it", async ()
   await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
   const port = await freePort();
   edge.use(appAt("web", (app.address() as AddressInfo).port) + resources(port));
-  const client = tls.connect({ port, host: "127.0.0.1", servername: NAME, ca: edge.authority.pem });
+  const client = tls.connect({ port, host: "127.0.0.1", servername: NAME, ca: edge.ca.pem });
   const closed = new Promise((resolve) => client.on("close", resolve).on("error", () => {}));
   await once(client, "secureConnect");
   fixReceiveBuffer(client);

@@ -2,24 +2,27 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
-import { type Asking, askEdgeAt } from "../../../test/support/gateway/gateway-client.ts";
-import { RealEdge } from "../../../test/support/gateway/real-gateway.ts";
+import {
+  type GatewayRequestOptions,
+  requestGatewayAt,
+} from "../../../test/support/gateway/gateway-client.ts";
+import { RealGateway } from "../../../test/support/gateway/real-gateway.ts";
 import { type TestLeaf, testLeaf } from "../../../test/support/security/test-pki.ts";
 
 const NAME = "shop.example.com";
 const PORT = 8443;
-let edge: RealEdge;
+let edge: RealGateway;
 let app: Server;
 let ann: TestLeaf;
 
 beforeAll(async () => {
-  edge = await RealEdge.start();
-  await edge.keep("shop", NAME);
-  ann = await testLeaf(edge.authority, ["ann.example.com"]);
+  edge = await RealGateway.start();
+  await edge.addCredential("shop", NAME);
+  ann = await testLeaf(edge.ca, ["ann.example.com"]);
   app = createServer(({ headers }, response) => {
     const certificate = `${headers["x-forwarded-client-cert"] ?? "none"}`;
-    const shown = /DNS=[^;]*/.exec(certificate) ?? /none|URI/.exec(certificate);
-    response.end(`${headers["x-forwarded-proto"]} ${shown?.[0]}`);
+    const name = /DNS=[^;]*/.exec(certificate) ?? /none|URI/.exec(certificate);
+    response.end(`${headers["x-forwarded-proto"]} ${name?.[0]}`);
   });
   await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
 });
@@ -42,9 +45,9 @@ interface Serving {
 }
 
 /** What a client gets of the port with such `tls`. */
-async function answered(
+async function responseFor(
   tls: object | undefined,
-  options: Asking = {},
+  options: GatewayRequestOptions = {},
   { mode = "DISABLE", protocol = "HTTPS", rules = "", side = "inbound" }: Serving = {},
 ): Promise<string> {
   const listener = {
@@ -67,8 +70,8 @@ kind: Sidecar
 metadata: { name: shop }
 spec: ${JSON.stringify({ ingress: [listener] })}
 ${rules}`);
-  const text = await askEdgeAt(edge.leadingTo(PORT, side), NAME, {
-    ca: edge.authority.pem,
+  const text = await requestGatewayAt(edge.redirectedFrom(PORT, side), NAME, {
+    ca: edge.ca.pem,
     ...options,
   });
   expect(edge.bugs).toEqual([]);
@@ -77,28 +80,30 @@ ${rules}`);
 
 test("the agent ends its callers' TLS, and the app gets what is within", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
-  expect(await answered(tls)).toBe("https none");
-  expect(await answered(tls, { isPlain: true })).toBe("refused");
+  expect(await responseFor(tls)).toBe("https none");
+  expect(await responseFor(tls, { isPlain: true })).toBe("refused");
   // The app speaks no TLS.
-  expect(await answered(undefined)).toBe("refused");
-  expect(await answered(tls, {}, { protocol: "TLS" })).toBe("undefined none");
+  expect(await responseFor(undefined)).toBe("refused");
+  expect(await responseFor(tls, {}, { protocol: "TLS" })).toBe("undefined none");
 });
 
 test("programs of the same host have their TLS ended too", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
-  expect(await answered(tls, {}, { side: "outbound" })).toBe("https URI");
+  expect(await responseFor(tls, {}, { side: "outbound" })).toBe("https URI");
 });
 
 test("as in Istio it is not used where callers may come by mTLS", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
-  expect(await answered(tls, {}, { mode: "PERMISSIVE" })).toBe("refused");
+  expect(await responseFor(tls, {}, { mode: "PERMISSIVE" })).toBe("refused");
 });
 
 test("MUTUAL: callers must show a certificate, and the app is told which", async () => {
-  const tls = { ...certificate(), caCertificates: edge.authorityFile };
-  expect(await answered({ mode: "MUTUAL", ...tls })).toBe("refused");
-  expect(await answered({ mode: "MUTUAL", ...tls }, { as: ann })).toBe("https DNS=ann.example.com");
-  expect(await answered({ mode: "OPTIONAL_MUTUAL", ...tls })).toBe("https none");
+  const tls = { ...certificate(), caCertificates: edge.caFile };
+  expect(await responseFor({ mode: "MUTUAL", ...tls })).toBe("refused");
+  expect(await responseFor({ mode: "MUTUAL", ...tls }, { as: ann })).toBe(
+    "https DNS=ann.example.com",
+  );
+  expect(await responseFor({ mode: "OPTIONAL_MUTUAL", ...tls })).toBe("https none");
 });
 
 test("policies know the name that the caller asked for", async () => {
@@ -109,6 +114,8 @@ kind: AuthorizationPolicy
 metadata: { name: shop }
 spec: { rules: [{ when: [{ key: connection.sni, values: [${name}] }] }] }
 `;
-  expect(await answered(tls, {}, { rules: rules(NAME) })).toBe("https none");
-  expect(await answered(tls, {}, { rules: rules("other.example.com") })).toContain("default/shop");
+  expect(await responseFor(tls, {}, { rules: rules(NAME) })).toBe("https none");
+  expect(await responseFor(tls, {}, { rules: rules("other.example.com") })).toContain(
+    "default/shop",
+  );
 });

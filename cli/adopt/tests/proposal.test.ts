@@ -5,8 +5,8 @@ import { propose } from "../../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../../agent/policy/adopt/write.ts";
 import { Containers } from "../containers.ts";
-import { readTally } from "../counters.ts";
-import { standingIn, withStanding } from "../established.ts";
+import { readCounters } from "../counters.ts";
+import { establishedIn, withEstablished } from "../established.ts";
 import { gather } from "../observe.ts";
 
 const TIMES = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
@@ -138,7 +138,7 @@ spec:
 });
 
 test("a port that root opened belongs to the user who serves it", () => {
-  const process = (pid: number, uid: number, name: string) => ({ pid, uid, name, words: [] });
+  const process = (pid: number, uid: number, name: string) => ({ pid, uid, name, args: [] });
   const row = { protocol: "tcp" as const, address: "::", port: 80, uid: 0, pids: [-1, -2] };
   const names = { of: (uid: number) => ({ user: uid === 33 ? "www-data" : "root" }) };
   const workers = [process(-1, 0, "nginx"), process(-2, 33, "nginx")];
@@ -154,7 +154,7 @@ test("a file that is no observation is refused with its place", () => {
   expect(hostile).toEqual({ ok: false, error: "host: must be a host's name" });
 });
 
-const listing = (...texts: string[]) => readTally(async () => texts.shift());
+const listing = (...texts: string[]) => readCounters(async () => texts.shift());
 const EMPTY_TALLY = "table inet t {\n\tset in4 {\n\t\tflags dynamic\n\t}\n}\n";
 
 test("sets of nft that hold nothing yet are read as no calls", async () => {
@@ -175,14 +175,14 @@ test("connections that are older than the watch count once, by both their ends",
    0: 0200000A:1538 0900000A:9C40 01 00000000:00000000 00:00000000 00000000   106        0 1
    1: 0200000A:C350 0300000A:18EB 01 00000000:00000000 00:00000000 00000000    33        0 2
    2: 0200000A:1538 0900000A:9C41 06 00000000:00000000 00:00000000 00000000     0        0 0`;
-  const standing = standingIn(text, (port) => port === 5432);
+  const established = establishedIn(text, (port) => port === 5432);
   const [db, cache] = [
     { protocol: "tcp" as const, port: 5432, from: "10.0.0.9", count: 1 },
     { uid: 33, to: "10.0.0.3", port: 6379, count: 1 },
   ];
-  expect(standing).toEqual({ received: [db], opened: [cache] });
+  expect(established).toEqual({ received: [db], opened: [cache] });
   const counted = { received: [{ ...db, count: 7 }], opened: [] };
-  expect(withStanding(counted, standing)).toEqual({
+  expect(withEstablished(counted, established)).toEqual({
     received: [{ ...db, count: 7 }],
     opened: [cache],
   });
@@ -191,7 +191,7 @@ test("connections that are older than the watch count once, by both their ends",
 test("an old IPv4 connection to a dual-stack socket is noted by its IPv4 address", () => {
   const mapped = "0000000000000000FFFF0000";
   const text = `   0: ${mapped}0200000A:0050 ${mapped}0900000A:9C40 01 00000000:00000000 00:00000000 00000000    33        0 1`;
-  expect(standingIn(text, () => true).received).toMatchObject([{ from: "10.0.0.9", port: 80 }]);
+  expect(establishedIn(text, () => true).received).toMatchObject([{ from: "10.0.0.9", port: 80 }]);
 });
 
 const portsOf = (...observations: readonly Observation[]) =>
@@ -220,18 +220,18 @@ test("root's calls are admitted by address, also where a named user of its host 
 
 test("a container is named only while no other container has had its address", () => {
   const containers = new Containers(() => {});
-  const hear = (name: string) =>
-    containers.hear(JSON.stringify({ runtimes: [], containers: [[name, "172.17.0.2"]] }));
+  const reportContainer = (name: string) =>
+    containers.onLine(JSON.stringify({ runtimes: [], containers: [[name, "172.17.0.2"]] }));
   const call = { protocol: "tcp" as const, port: 7300, count: 3 };
   const counted = {
     ...{ received: [], opened: [], openings: [] },
     published: [{ ...call, from: "10.0.0.9", to: "172.17.0.2" }],
     ofContainers: [{ ...call, from: "172.17.0.2", to: "10.0.0.2" }],
   };
-  hear("shop");
+  reportContainer("shop");
   const named = [{ container: "shop", port: 7300 }];
   expect(containers.callsIn(counted)).toMatchObject({ listeners: named, opened: named });
-  hear("other");
+  reportContainer("other");
   expect(containers.callsIn(counted).listeners).toEqual([]);
   expect(containers.callsIn(counted).opened[0]).not.toHaveProperty("container");
 });

@@ -3,7 +3,7 @@ import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { agentOf, type Facts, filesOf } from "../facts.ts";
 
 export interface AgentPort {
-  readonly what: string;
+  readonly purpose: string;
   readonly protocol: "tcp" | "udp";
   readonly port: number;
   /** Loopback: only who listens there or everywhere is in its way. */
@@ -17,14 +17,14 @@ const DNS = 15_053;
 
 export function agentPorts(facts: Facts): readonly AgentPort[] {
   const { dns, redirect, metricsPort, metricsAddress } = facts.options;
-  const tcp = (what: string, port: number, on: AgentPort["on"]): AgentPort => ({
-    ...{ what, port, on },
+  const tcp = (purpose: string, port: number, on: AgentPort["on"]): AgentPort => ({
+    ...{ purpose, port, on },
     protocol: "tcp",
   });
   // The agent has no listener for a workload without a certificate. The group trust reports that.
-  const held = filesOf(facts)?.certificates;
+  const certificates = filesOf(facts)?.certificates;
   const isCertified = ({ identity }: { readonly identity: string }): boolean =>
-    held === undefined || held.some((one) => one.identity === identity);
+    certificates === undefined || certificates.some((one) => one.identity === identity);
   const isLoopback = metricsAddress.startsWith("127.") || metricsAddress === "::1";
   return [
     tcp("outbound", HOST_LISTENER, "loopback"),
@@ -33,7 +33,7 @@ export function agentPorts(facts: Facts): readonly AgentPort[] {
     tcp("mesh", MESH_PORT, "all"),
     ...(dns && redirect !== "none" ? [tcp("DNS", DNS, "loopback")] : []),
     tcp("gossip", GOSSIP_PORT, "all"),
-    { what: "gossip", protocol: "udp", port: GOSSIP_PORT, on: "all" },
+    { purpose: "gossip", protocol: "udp", port: GOSSIP_PORT, on: "all" },
     ...(metricsPort === 0 ? [] : [tcp("metrics", metricsPort, isLoopback ? "loopback" : "all")]),
     ...(agentOf(facts)?.snapshot?.workloads ?? [])
       .filter(isCertified)

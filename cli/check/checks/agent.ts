@@ -1,10 +1,10 @@
 // The agent: whether it runs, what it says of itself, and whether systemd would bring it back.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { type AgentFacts, agentOf, type Facts, hasJoined } from "../facts.ts";
 import type { Unit } from "../reading/units.ts";
 
-const { ok, warning, error, unseen } = tellerOf("agent");
+const { ok, warning, error, unseen } = findingsFor("agent");
 
 /** A host that joined and runs none. */
 export const NO_AGENT = "not-running";
@@ -104,7 +104,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
         "mend the resource and apply it again",
       ),
     );
-  for (const { document, unknown } of status.closed ?? [])
+  for (const { document, unknown } of status.failClosed ?? [])
     findings.push(
       warning(
         "closed",
@@ -112,7 +112,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
         "meshctl upgrade # with an executable that knows them",
       ),
     );
-  for (const { found, next } of status.troubles ?? []) findings.push(error("member", found, next));
+  for (const { found, next } of status.warnings ?? []) findings.push(error("member", found, next));
   if (status.threadsReplaced > 0)
     findings.push(
       warning(

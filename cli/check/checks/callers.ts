@@ -2,10 +2,10 @@
 
 import { addressesOf } from "../../../agent/policy/clusters.ts";
 import { isVirtual } from "../../../agent/policy/match/address-block.ts";
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 
-const { warning } = tellerOf("workloads");
+const { warning } = findingsFor("workloads");
 const ALLOWED = "127.0.0.0/8 ::1/128 240.240.0.0/16 2001:2::/48";
 
 export function checkCallers(facts: Facts): readonly Finding[] {

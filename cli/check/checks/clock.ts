@@ -1,9 +1,9 @@
 // This host's clock against the config server's. Certificates are backdated by five minutes (BACKDATE_MS of agent/pki) and last a day.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 
-const { ok, warning, error } = tellerOf("clock");
+const { ok, warning, error } = findingsFor("clock");
 
 /** What certificates bear. */
 export const AHEAD_MAX_MS = 300_000;

@@ -1,7 +1,7 @@
 // Rules of others that stand before ours and could end a connection's way through NAT: the first that translates it wins.
 import type { Firewall, NftChain, SavedChain, SavedTable } from "../reading/firewall.ts";
 
-export interface Rival {
+export interface ConflictingRule {
   readonly where: string;
   readonly rule: string;
   readonly next: string;
@@ -12,23 +12,23 @@ const OURS = "IRONMESH_";
 const OUR_TABLE = "inet ironmesh";
 const HOOKS = ["OUTPUT", "PREROUTING"];
 /** In a chain where the kernel enters, RETURN ends the way too. */
-const TURNS = ["REDIRECT", "DNAT", "ACCEPT", "TPROXY"];
+const TERMINAL_TARGETS = ["REDIRECT", "DNAT", "ACCEPT", "TPROXY"];
 /** Where our own chains stand in native tables (agent/redirect/backends/nft.ts). */
 const OUR_NAT_PRIORITY = -101;
-const NFT_TURNS = ["redirect", "dnat", "accept"];
+const NFT_TERMINAL_VERDICTS = ["redirect", "dnat", "accept"];
 
-export const rivalsOf = ({ iptables, nft }: Firewall): readonly Rival[] => [
+export const conflictingRulesOf = ({ iptables, nft }: Firewall): readonly ConflictingRule[] => [
   ...iptables.filter(({ table }) => table === "nat").flatMap(inIptables),
   ...(nft.some(({ table }) => table === OUR_TABLE) ? inNft(nft) : []),
 ];
 
-function inIptables({ program, table, chains }: SavedTable): readonly Rival[] {
+function inIptables({ program, table, chains }: SavedTable): readonly ConflictingRule[] {
   const entered = chains.filter(({ name, isBuiltIn }) => isBuiltIn && HOOKS.includes(name));
   return entered.flatMap(({ name, rules }) => {
     const at = rules.findIndex((rule) => targetOf(rule)?.startsWith(OURS) === true);
     return rules
       .slice(0, Math.max(0, at))
-      .filter((rule) => targetOf(rule) === "RETURN" || takes(rule, chains, new Set()))
+      .filter((rule) => targetOf(rule) === "RETURN" || terminates(rule, chains, new Set()))
       .map((rule) => ({
         where: `${program} ${table} ${name}`,
         rule,
@@ -39,16 +39,16 @@ function inIptables({ program, table, chains }: SavedTable): readonly Rival[] {
 
 export const targetOf = (rule: string): string | undefined => /(?:^| )-[jg] (\S+)/.exec(rule)?.[1];
 
-function takes(rule: string, chains: readonly SavedChain[], seen: Set<string>): boolean {
+function terminates(rule: string, chains: readonly SavedChain[], seen: Set<string>): boolean {
   const target = targetOf(rule);
   if (target === undefined || seen.has(target)) return false;
-  if (TURNS.includes(target)) return true;
+  if (TERMINAL_TARGETS.includes(target)) return true;
   seen.add(target);
   const called = chains.find(({ name }) => name === target);
-  return called?.rules.some((one) => takes(one, chains, seen)) ?? false;
+  return called?.rules.some((one) => terminates(one, chains, seen)) ?? false;
 }
 
-function inNft(all: readonly NftChain[]): readonly Rival[] {
+function inNft(all: readonly NftChain[]): readonly ConflictingRule[] {
   return all
     .filter(
       ({ table, hook, type, priority = 0 }) =>
@@ -57,7 +57,7 @@ function inNft(all: readonly NftChain[]): readonly Rival[] {
         HOOKS.includes((hook ?? "").toUpperCase()) &&
         priority <= OUR_NAT_PRIORITY,
     )
-    .filter((chain) => turnsAnywhere(chain, all, new Set()))
+    .filter((chain) => terminatesAnywhere(chain, all, new Set()))
     .map(({ table, name, hook, priority }) => ({
       where: `nft ${table} ${name}`,
       rule: `type nat hook ${hook} priority ${priority}`,
@@ -65,11 +65,11 @@ function inNft(all: readonly NftChain[]): readonly Rival[] {
     }));
 }
 
-function turnsAnywhere(chain: NftChain, all: readonly NftChain[], seen: Set<string>): boolean {
-  if (chain.turns.some((turn) => NFT_TURNS.includes(turn))) return true;
+function terminatesAnywhere(chain: NftChain, all: readonly NftChain[], seen: Set<string>): boolean {
+  if (chain.verdicts.some((verdict) => NFT_TERMINAL_VERDICTS.includes(verdict))) return true;
   seen.add(chain.name);
   return chain.calls.some((name) => {
     const called = all.find((one) => one.table === chain.table && one.name === name);
-    return called !== undefined && !seen.has(name) && turnsAnywhere(called, all, seen);
+    return called !== undefined && !seen.has(name) && terminatesAnywhere(called, all, seen);
   });
 }

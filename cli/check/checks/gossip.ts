@@ -2,11 +2,11 @@
 
 import { GOSSIP_PORT } from "../../../agent/api/schema/constants.ts";
 import { SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
-import { type Finding, tellerOf } from "../../host/finding.ts";
-import { clockWords } from "../../output/output.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
+import { clockSkewText } from "../../output/output.ts";
 import { agentOf, type Facts } from "../facts.ts";
 
-const { ok, warning } = tellerOf("gossip");
+const { ok, warning } = findingsFor("gossip");
 const NAMED_MAX = 5;
 /** Until then not having been heard means nothing. */
 const FIRST_SECONDS = 10;
@@ -22,10 +22,10 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   if (agent.status.uptimeSeconds < FIRST_SECONDS)
     return [ok("pool", `${size} other members; the agent has only just begun to listen`)];
   // A server in another network may be reached by HTTPS alone.
-  const mayBeFar = ({ name }: { readonly name: string }): boolean =>
+  const mayBeCrossNetwork = ({ name }: { readonly name: string }): boolean =>
     name === SERVER_MEMBER && facts.gateways.length > 0;
-  const unheard = members
-    .filter((member) => member.status === "unheard" && !mayBeFar(member))
+  const neverSeen = members
+    .filter((member) => member.status === "unheard" && !mayBeCrossNetwork(member))
     .map(({ name }) => name);
   const wrong = members.filter((member) => wrongClockOf(member) !== undefined);
   const down = members
@@ -33,12 +33,14 @@ export function checkGossip(facts: Facts): readonly Finding[] {
     .map(({ name }) => name);
   const open = `open ${GOSSIP_PORT} (a server's ${GOSSIP_PORT + 1}), UDP and TCP, between this host and them`;
   const findings = [
-    ...(unheard.length > 0 ? [warning("unheard", `never heard of: ${named(unheard)}`, open)] : []),
+    ...(neverSeen.length > 0
+      ? [warning("unheard", `never heard of: ${named(neverSeen)}`, open)]
+      : []),
     ...(wrong.length > 0
       ? [
           warning(
             "clocks",
-            `get no traffic because of their clocks: ${named(wrong.map(({ name, clockAheadMs = 0 }) => `${name} (${clockWords(clockAheadMs)})`))}`,
+            `get no traffic because of their clocks: ${named(wrong.map(({ name, clockAheadMs = 0 }) => `${name} (${clockSkewText(clockAheadMs)})`))}`,
             "set the clocks of those hosts: timedatectl set-ntp true; chronyc makestep",
           ),
         ]
@@ -53,6 +55,6 @@ export function checkGossip(facts: Facts): readonly Finding[] {
         ]
       : []),
   ];
-  const heard = unlisted === 0 ? size : `${members.length} of ${size}`;
-  return findings.length > 0 ? findings : [ok("pool", `${heard} other members are heard`)];
+  const reachable = unlisted === 0 ? size : `${members.length} of ${size}`;
+  return findings.length > 0 ? findings : [ok("pool", `${reachable} other members are heard`)];
 }

@@ -1,10 +1,10 @@
 // The machine: who asks, and what an agent would find to live on.
 
-import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
+import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 import { agentOf } from "../facts.ts";
 
-const { ok, warning, error } = tellerOf("host");
+const { ok, warning, error } = findingsFor("host");
 
 /** An agent with one thread a core takes 60 to 130 MB under load (docs/development/benchmarks.md). */
 export const MEMORY_MIN_BYTES = 268_435_456;

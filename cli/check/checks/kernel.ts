@@ -1,11 +1,11 @@
 // The kernel and its settings.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 import { agentOf, hasJoined } from "../facts.ts";
 import { agentPorts } from "./agent-ports.ts";
 
-const { ok, warning, error, unseen } = tellerOf("kernel");
+const { ok, warning, error, unseen } = findingsFor("kernel");
 
 /** Oldest kernel that the tests have run on (Debian 12). */
 const TESTED = [6, 1] as const;

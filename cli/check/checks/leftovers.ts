@@ -1,11 +1,11 @@
 // What other meshes left on this host, and what a killed Ironmesh did.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts, hasJoined } from "../facts.ts";
 import type { SavedTable } from "../reading/firewall.ts";
 import { targetOf } from "./conflicting-rules.ts";
 
-const { ok, warning, error, unseen } = tellerOf("leftovers");
+const { ok, warning, error, unseen } = findingsFor("leftovers");
 
 /** Chains that other meshes' own tools make. */
 const TOOLS: readonly { readonly tool: string; readonly prefix: string; readonly undo: string }[] =
@@ -94,7 +94,7 @@ const processes = (facts: Facts): readonly Finding[] =>
 
 function demo({ host, processes: all }: Facts): readonly Finding[] {
   const left = host.namespaces.filter((name) => name.startsWith(DEMO_NAMESPACE));
-  const isRunning = all.some(({ words }) => words.includes("demo"));
+  const isRunning = all.some(({ args }) => args.includes("demo"));
   return left.length === 0 || isRunning
     ? []
     : [

@@ -1,10 +1,10 @@
 // DNS: the resolvers of this host, and the capture of names of the mesh.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import type { Answered, MeshQuestion } from "../reading/names.ts";
+import type { LookupResult, MeshLookup } from "../reading/names.ts";
 
-const { ok, warning, error } = tellerOf("names");
+const { ok, warning, error } = findingsFor("names");
 
 export function checkNames(facts: Facts): readonly Finding[] {
   const { names, options } = facts;
@@ -27,7 +27,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
           ),
         ]),
     ...(options.dns ? [] : [ok("capture", "names of the mesh are not wanted here (--no-dns)")]),
-    ...names.outside.map(({ resolver, answered }) => outside(resolver, answered)),
+    ...names.external.map(({ resolver, result }) => externalLookup(resolver, result)),
     ...(names.mesh === undefined ? [] : [mesh(names.mesh)]),
     ...(names.byResolved === undefined ? [] : [byResolved(names.byResolved)]),
     ...(options.dns ? inContainers(facts) : []),
@@ -47,19 +47,19 @@ const inContainers = (facts: Facts): readonly Finding[] =>
     : [];
 
 /** Whatever it says: even a refusal is an answer, and came through the capture. */
-const outside = (resolver: string, answered: Answered): Finding =>
-  answered.is === "answer"
+const externalLookup = (resolver: string, result: LookupResult): Finding =>
+  result.is === "answer"
     ? ok("outside", `${resolver} answers`)
     : warning(
         "outside",
-        `the resolver ${resolver} does not answer: ${answered.why}`,
+        `the resolver ${resolver} does not answer: ${result.why}`,
         `dig @${resolver} . NS # mend it, or take it out of /etc/resolv.conf`,
       );
 
 /** Its options decide: DNSOverTLS=, DNSSEC=yes, and LLMNR= before systemd 252 keep such questions from the agent. Its DNS server on loopback has none of
  *  these limits, since the agent answers in its place. */
-function byResolved({ name, expected, answered }: MeshQuestion): Finding {
-  if (answered.is === "answer" && answered.addresses.includes(expected))
+function byResolved({ name, expected, result }: MeshLookup): Finding {
+  if (result.is === "answer" && result.addresses.includes(expected))
     return ok("resolved", `systemd-resolved finds ${name}`);
   return error(
     "resolved",
@@ -68,17 +68,17 @@ function byResolved({ name, expected, answered }: MeshQuestion): Finding {
   );
 }
 
-function mesh({ name, expected, answered }: MeshQuestion): Finding {
-  if (answered.is === "silence")
+function mesh({ name, expected, result }: MeshLookup): Finding {
+  if (result.is === "silence")
     return error(
       "mesh-name",
-      `${name} gets no answer: ${answered.why}`,
+      `${name} gets no answer: ${result.why}`,
       "meshctl redirect status; the agent's log says whether its DNS sockets are open",
     );
-  if (answered.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
+  if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
   return error(
     "mesh-name",
-    `${name} is ${answered.addresses.join(", ") || answered.code} and should be ${expected}: the question did not come to the agent`,
+    `${name} is ${result.addresses.join(", ") || result.code} and should be ${expected}: the question did not come to the agent`,
     "meshctl redirect status # the rules that capture DNS",
   );
 }

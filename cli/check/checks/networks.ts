@@ -1,16 +1,16 @@
 // Gateways by which this host calls those of other networks.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 
-const { ok, warning, error } = tellerOf("networks");
+const { ok, warning, error } = findingsFor("networks");
 
 export function checkNetworks({ gateways }: Facts): readonly Finding[] {
   if (gateways.length === 0) return [];
   const textOf = ({ address, port }: Facts["gateways"][number]): string =>
     `${address} port ${port}`;
-  const silent = gateways.filter(({ answers }) => !answers);
-  const open = gateways.filter(({ answers }) => answers);
+  const silent = gateways.filter(({ isReachable }) => !isReachable);
+  const open = gateways.filter(({ isReachable }) => isReachable);
   const next = "open that port of theirs to this host; nc -vz ADDRESS PORT";
   if (open.length === 0)
     return [

@@ -1,30 +1,30 @@
 // Programs of this host that no Workload names, such as health checks to 127.0.0.1: the agent takes them for the host, and policies hold for them too, since a
 // host has many users.
 
-import type { Asked } from "../../../agent/policy/authz/attributes.ts";
+import type { AuthzInput } from "../../../agent/policy/authz/attributes.ts";
 import { ruleMiss } from "../../../agent/policy/authz/clauses.ts";
 import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 
-const { ok } = tellerOf("workloads");
+const { ok } = findingsFor("workloads");
 const SPIFFE = "spiffe://";
 
 export function checkOwnPrograms(facts: Facts): readonly Finding[] {
   const snapshot = agentOf(facts)?.snapshot;
   return (snapshot?.workloads ?? []).flatMap((workload) =>
-    isShut(workload, snapshot?.host.identity ?? "")
+    deniesHost(workload, snapshot?.host.identity ?? "")
       ? [refused(workload, snapshot?.host.identity ?? "")]
       : [],
   );
 }
 
 /** No rule of an ALLOW policy names the host. */
-function isShut({ ports, authorization: { allow } }: LocalWorkload, identity: string): boolean {
+function deniesHost({ ports, authorization: { allow } }: LocalWorkload, identity: string): boolean {
   const caller = { identity, address: "127.0.0.1" };
-  const asked: Asked = { caller, destination: { port: 0, address: "" }, request: undefined };
+  const query: AuthzInput = { caller, destination: { port: 0, address: "" }, request: undefined };
   const names = allow.some(({ rules }) =>
-    rules.some(({ from }) => ruleMiss({ from, to: [], when: [] }, asked, "allow") === undefined),
+    rules.some(({ from }) => ruleMiss({ from, to: [], when: [] }, query, "allow") === undefined),
   );
   return ports.length > 0 && allow.length > 0 && !names;
 }

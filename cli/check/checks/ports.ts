@@ -1,18 +1,18 @@
 // The agent's ports: in its own hands, free for it, or somebody else's.
 
-import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
+import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 import type { Process } from "../reading/processes.ts";
 import type { Listening } from "../reading/sockets.ts";
 import { type AgentPort, agentPorts } from "./agent-ports.ts";
 
-const { ok, error, unseen } = tellerOf("ports");
+const { ok, error, unseen } = findingsFor("ports");
 
 /** systemd keeps listeners for a service that is down (record 9). */
 const INIT = 1;
 
 export function checkPorts(facts: Facts): readonly Finding[] {
-  const findings = agentPorts(facts).flatMap((port) => judge(port, facts));
+  const findings = agentPorts(facts).flatMap((port) => checkPort(port, facts));
   if (findings.length > 0) return findings;
   const ports = [...new Set(agentPorts(facts).map(({ port }) => port))].join(", ");
   return [
@@ -25,15 +25,15 @@ export function checkPorts(facts: Facts): readonly Finding[] {
   ];
 }
 
-function judge(wanted: AgentPort, facts: Facts): readonly Finding[] {
-  const { what, protocol, port } = wanted;
-  const title = `port ${port}/${protocol} (${what})`;
-  const here = facts.sockets.filter((socket) => isInTheWay(socket, wanted));
+function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
+  const { purpose, protocol, port } = wanted;
+  const title = `port ${port}/${protocol} (${purpose})`;
+  const here = facts.sockets.filter((socket) => conflictsWith(socket, wanted));
   const agent = agentOf(facts)?.status.pid;
   const own = [agent, INIT, ...facts.agentPids];
-  const strangers = here.filter(({ pids }) => !pids.some((pid) => own.includes(pid)));
-  const [stranger] = strangers;
-  if (stranger === undefined) {
+  const foreignSockets = here.filter(({ pids }) => !pids.some((pid) => own.includes(pid)));
+  const [foreign] = foreignSockets;
+  if (foreign === undefined) {
     if (agent === undefined || here.length > 0) return [];
     return [
       error(
@@ -44,12 +44,12 @@ function judge(wanted: AgentPort, facts: Facts): readonly Finding[] {
     ];
   }
   // Files of other users' processes cannot be looked at; the agent's own are, too, another user's.
-  if (stranger.pids.length === 0 && !facts.isRoot)
+  if (foreign.pids.length === 0 && !facts.isRoot)
     return facts.agent === undefined
       ? [
           error(
             "taken",
-            `${title} is taken by a process of uid ${stranger.uid}`,
+            `${title} is taken by a process of uid ${foreign.uid}`,
             "sudo meshctl check # names the process",
           ),
         ]
@@ -57,13 +57,13 @@ function judge(wanted: AgentPort, facts: Facts): readonly Finding[] {
   return [
     error(
       "taken",
-      `${title} is taken by ${holderText(stranger, facts.processes)}`,
-      freeText(stranger),
+      `${title} is taken by ${holderText(foreign, facts.processes)}`,
+      freeText(foreign),
     ),
   ];
 }
 
-function isInTheWay({ protocol, address, port }: Listening, wanted: AgentPort): boolean {
+function conflictsWith({ protocol, address, port }: Listening, wanted: AgentPort): boolean {
   if (protocol !== wanted.protocol || port !== wanted.port) return false;
   if (wanted.on === "all") return true;
   return (
@@ -80,8 +80,8 @@ export function holderText(
   const process = processes.find((one) => one.pid === pid);
   if (pid === undefined || process === undefined)
     return `a socket of uid ${uid} that no process here has open`;
-  const words = process.words.join(" ").slice(0, 80);
-  return `pid ${pid} (${process.name}${words === "" ? "" : `: ${words}`}), uid ${process.uid}`;
+  const commandLine = process.args.join(" ").slice(0, 80);
+  return `pid ${pid} (${process.name}${commandLine === "" ? "" : `: ${commandLine}`}), uid ${process.uid}`;
 }
 
 const freeText = ({ pids: [pid], port, protocol }: Listening): string =>

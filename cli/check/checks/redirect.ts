@@ -1,15 +1,15 @@
 // The redirect: as planned, and nobody before it.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
-import { rivalsOf } from "./conflicting-rules.ts";
+import { conflictingRulesOf } from "./conflicting-rules.ts";
 
-const { ok, warning, error, unseen } = tellerOf("redirect");
+const { ok, warning, error, unseen } = findingsFor("redirect");
 const LINES_MAX = 8;
 
 export function checkRedirect(facts: Facts): readonly Finding[] {
   if (facts.options.redirect === "none") return [ok("rules", "not wanted here (--redirect none)")];
-  return [...state(facts), ...trial(facts), ...rivals(facts)];
+  return [...state(facts), ...dryRun(facts), ...conflictingRules(facts)];
 }
 
 function state({ redirect }: Facts): readonly Finding[] {
@@ -46,7 +46,7 @@ const older = (warnings: readonly string[]): readonly Finding[] =>
     .slice(0, LINES_MAX)
     .map((line) => warning("past-the-agent", line, "restart that caller, or wait for it to end"));
 
-function trial({ trial: tried }: Facts): readonly Finding[] {
+function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
   if (tried === undefined) return [];
   if (!tried.ok) return [unseen("trial", "whether the redirect works here", tried.error)];
   const { value } = tried;
@@ -77,9 +77,9 @@ function trial({ trial: tried }: Facts): readonly Finding[] {
   }
 }
 
-const rivals = ({ firewall }: Facts): readonly Finding[] => {
+const conflictingRules = ({ firewall }: Facts): readonly Finding[] => {
   if (!firewall.ok) return [unseen("order", "whose rules come before ours", firewall.error)];
-  return rivalsOf(firewall.value).map(({ where, rule, next }) =>
+  return conflictingRulesOf(firewall.value).map(({ where, rule, next }) =>
     warning("order", `${where}: a rule before ours may take the mesh's traffic: ${rule}`, next),
   );
 };

@@ -1,10 +1,10 @@
 // The config server, as this host reaches it.
 import { isNamePattern } from "../../../agent/api/session/join-token.ts";
-import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
+import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts, filesOf, hasJoined } from "../facts.ts";
 import type { ServerFacts } from "../reading/server.ts";
 
-const { ok, warning, error, unseen } = tellerOf("server");
+const { ok, warning, error, unseen } = findingsFor("server");
 
 export function checkServer(facts: Facts): readonly Finding[] {
   const { servers } = facts;
@@ -20,10 +20,10 @@ export function checkServer(facts: Facts): readonly Finding[] {
           ),
     ];
   }
-  const oneAnswers = servers.some(({ outcome }) => outcome.is === "answered");
+  const isAnyReachable = servers.some(({ outcome }) => outcome.is === "answered");
   return [
     ...token(facts),
-    ...servers.flatMap((one) => judge(one, oneAnswers, facts)),
+    ...servers.flatMap((one) => checkOneServer(one, isAnyReachable, facts)),
     ...session(facts),
   ];
 }
@@ -48,14 +48,16 @@ function token({ token, nowMs }: Facts): readonly Finding[] {
       ];
 }
 
-function judge(
+function checkOneServer(
   { url, outcome }: ServerFacts,
-  oneAnswers: boolean,
+  isAnyReachable: boolean,
   facts: Facts,
 ): readonly Finding[] {
   switch (outcome.is) {
     case "unreachable":
-      return [(oneAnswers ? warning : error)("reach", `${url}: ${outcome.why}`, reachText(url))];
+      return [
+        (isAnyReachable ? warning : error)("reach", `${url}: ${outcome.why}`, reachText(url)),
+      ];
     case "not_trusted":
       return [
         error(

@@ -1,10 +1,10 @@
 // Whom this host believes, and its own certificates and keys.
 
-import { type Finding, tellerOf } from "../../host/finding.ts";
-import type { FileMode, HeldCertificate, HostFiles } from "../../host/state.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
+import type { FileMode, HostFiles, StoredCertificate } from "../../host/state.ts";
 import { agentOf, type Facts } from "../facts.ts";
 
-const { ok, warning, error, unseen } = tellerOf("trust");
+const { ok, warning, error, unseen } = findingsFor("trust");
 
 const OTHERS = 0o077;
 const ROOT_WARN_MS = 90 * 86_400_000;
@@ -22,7 +22,7 @@ export function checkTrust(facts: Facts): readonly Finding[] {
       error("damaged", `${path} is not what this program writes`, JOIN),
     ),
     ...roots(files.value, nowMs),
-    ...files.value.certificates.map((one) => judge(one, nowMs)),
+    ...files.value.certificates.map((one) => checkCertificate(one, nowMs)),
     ...missing(facts, files.value),
   ];
 }
@@ -71,8 +71,8 @@ function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly 
 
 const date = (ms: number): string => new Date(ms).toISOString().slice(0, 16).replace("T", " ");
 
-function judge(
-  { identity, notBeforeMs, notAfterMs, flaw }: HeldCertificate,
+function checkCertificate(
+  { identity, notBeforeMs, notAfterMs, flaw }: StoredCertificate,
   nowMs: number,
 ): Finding {
   if (flaw !== undefined)
@@ -104,9 +104,9 @@ function judge(
 }
 
 function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] {
-  const held = new Set(certificates.map(({ identity }) => identity));
+  const certified = new Set(certificates.map(({ identity }) => identity));
   const lacking = (agentOf(facts)?.snapshot?.workloads ?? []).filter(
-    ({ identity }) => !held.has(identity),
+    ({ identity }) => !certified.has(identity),
   );
   return lacking.map(({ identity, namespace, serviceAccount }) =>
     error(

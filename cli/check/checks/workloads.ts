@@ -4,11 +4,11 @@ import {
   type InboundPort,
   type LocalWorkload,
 } from "../../../agent/policy/local-workload.ts";
-import { type Finding, tellerOf } from "../../host/finding.ts";
+import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 import type { Listening } from "../reading/sockets.ts";
 
-const { ok, warning, error } = tellerOf("workloads");
+const { ok, warning, error } = findingsFor("workloads");
 
 export function checkWorkloads(facts: Facts): readonly Finding[] {
   const missing = (agentOf(facts)?.status.redirect.missing ?? []).map((text) =>
@@ -54,7 +54,7 @@ function listeners(facts: Facts): readonly Finding[] {
   return workloads.flatMap((workload) => {
     const findings = workload.ports.flatMap((port) => [
       ...undeclared(workload, port),
-      ...judge(workload, port, facts),
+      ...checkPort(workload, port, facts),
     ]);
     if (findings.length > 0) return findings;
     const ports = workload.ports.map(({ appPort }) => appPort).join(", ");
@@ -65,13 +65,13 @@ function listeners(facts: Facts): readonly Finding[] {
   });
 }
 
-function judge(
+function checkPort(
   workload: LocalWorkload,
-  { appAddress, appPort, protocol: spoken, isPublished }: InboundPort,
+  { appAddress, appPort, protocol: appProtocol, isPublished }: InboundPort,
   facts: Facts,
 ): readonly Finding[] {
   const title = `${workload.namespace}/${workload.name}`;
-  const transport = spoken === "udp" ? "udp" : "tcp";
+  const transport = appProtocol === "udp" ? "udp" : "tcp";
   const here = facts.sockets.filter(
     ({ protocol, port }) => protocol === transport && port === appPort,
   );

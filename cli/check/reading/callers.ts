@@ -61,11 +61,11 @@ function readRow(line: string): readonly { address: string; port: number; inode:
 async function readConfined(timeoutMs: number): Promise<readonly string[]> {
   if (!isSystemdHost()) return [];
   const fields = "Id,ActiveState,Slice,IPAddressAllow,IPAddressDeny";
-  const shown = await runProgram(
+  const output = await runProgram(
     ["systemctl", "show", `--property=${fields}`, "*.service", "*.slice"],
     timeoutMs,
   );
-  return shown.code === 0 ? confinedIn(shown.stdout) : [];
+  return output.code === 0 ? confinedIn(output.stdout) : [];
 }
 
 /** Lists of a unit and of the slices around it hold together. */
@@ -78,9 +78,9 @@ export function confinedIn(text: string): readonly string[] {
   return units.flatMap((unit) => {
     const [name = "", slice = ""] = [unit.get("Id"), unit.get("Slice")];
     if (!name.endsWith(".service") || unit.get("ActiveState") !== "active") return [];
-    const around = [unit, ...slices.filter((one) => isAround(one.get("Id") ?? "", slice))];
+    const hierarchy = [unit, ...slices.filter((one) => containsSlice(one.get("Id") ?? "", slice))];
     const listed = (field: string): string[] =>
-      around.flatMap((one) => (one.get(field) ?? "").split(" ").filter(Boolean));
+      hierarchy.flatMap((one) => (one.get(field) ?? "").split(" ").filter(Boolean));
     const [allowed, denied] = [listed("IPAddressAllow"), listed("IPAddressDeny")];
     const reachesOthers = allowed.length > 0 || !denied.some(isAll);
     return reachesOthers && denied.some(hasLoopback) && !allowed.some(hasLoopback) ? [name] : [];
@@ -94,5 +94,5 @@ const fieldOf = (line: string): [string, string] => {
 const isAll = (block: string): boolean => block === "0.0.0.0/0";
 const hasLoopback = (block: string): boolean => isAll(block) || block.startsWith("127.");
 /** `a.slice` is around `a-b.slice`, and `-.slice` around all. */
-const isAround = (outer: string, slice: string): boolean =>
+const containsSlice = (outer: string, slice: string): boolean =>
   outer === "-.slice" || outer === slice || slice.startsWith(outer.replace(/\.slice$/, "-"));

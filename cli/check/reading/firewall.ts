@@ -2,7 +2,7 @@
 
 import { type ListedTable, parseListing } from "../../../agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { AS_ROOT, type Unseen } from "../../host/finding.ts";
+import { AS_ROOT, type NotChecked } from "../../host/finding.ts";
 import { readText } from "../../host/text.ts";
 import { type Finished, runProgram } from "./program.ts";
 
@@ -27,7 +27,7 @@ export interface NftChain {
   readonly type: string | undefined;
   readonly priority: number | undefined;
   /** Verdicts of its rules that end or turn a packet's way, and chains it calls. */
-  readonly turns: readonly string[];
+  readonly verdicts: readonly string[];
   readonly calls: readonly string[];
 }
 export interface Firewall {
@@ -35,7 +35,7 @@ export interface Firewall {
   readonly nft: readonly NftChain[];
 }
 
-export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, Unseen>> {
+export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, NotChecked>> {
   const variants = ["nft", ...(hasLegacyTables() ? ["legacy"] : [])];
   const programs = variants.flatMap((variant) => [`iptables-${variant}`, `ip6tables-${variant}`]);
   const [nft, ...saved] = await Promise.all([
@@ -66,9 +66,9 @@ const hasLegacyTables = (): boolean =>
     (name) => (readText(`/proc/net/${name}`) ?? "") !== "",
   );
 
-const failed = (what: string, { code, stderr }: Finished): Unseen => ({
-  why: `${what} ${code === 124 ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
-  next: `run \`${what}\` yourself and mend what it says`,
+const failed = (command: string, { code, stderr }: Finished): NotChecked => ({
+  why: `${command} ${code === 124 ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
+  next: `run \`${command}\` yourself and mend what it says`,
 });
 
 export function parseSaved(program: string, text: string): readonly SavedTable[] {
@@ -91,7 +91,7 @@ export function parseSaved(program: string, text: string): readonly SavedTable[]
 }
 
 /** Not `ct status dnat`, which only asks. */
-const TURN = /(?<!ct status (?:[!=]+ )?)(?<!\S)(?:redirect|dnat|tproxy|accept|drop)(?![^\s,])/g;
+const VERDICT = /(?<!ct status (?:[!=]+ )?)(?<!\S)(?:redirect|dnat|tproxy|accept|drop)(?![^\s,])/g;
 const CALL = /\b(?:jump|goto) ([^\s,{]+)/g;
 
 export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftChain[] =>
@@ -99,7 +99,7 @@ export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftC
     const text = rules.join("\n").replace(/"[^"]*"/g, "");
     return {
       ...{ table, name, hook: base?.hook, type: base?.type, priority: base?.priority },
-      turns: text.replace(CALL, "").match(TURN) ?? [],
+      verdicts: text.replace(CALL, "").match(VERDICT) ?? [],
       calls: [...text.matchAll(CALL)].map(([, called = ""]) => called),
     };
   });

@@ -7,7 +7,7 @@ import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 const GATEWAYS_MAX = 16;
 
 export interface GatewayFacts extends GatewayAddress {
-  readonly answers: boolean;
+  readonly isReachable: boolean;
 }
 
 export function readGateways(
@@ -17,19 +17,19 @@ export function readGateways(
   const found = new Map<string, GatewayAddress>();
   for (const { mesh } of snapshot?.endpoints ?? [])
     for (const one of mesh?.gateways ?? []) found.set(`${one.address} ${one.port}`, one);
-  const asked = [...found.values()].slice(0, GATEWAYS_MAX);
+  const sample = [...found.values()].slice(0, GATEWAYS_MAX);
   return Promise.all(
-    asked.map(async (one) => ({ ...one, answers: await takesConnections(one, withinMs) })),
+    sample.map(async (one) => ({ ...one, isReachable: await takesConnections(one, withinMs) })),
   );
 }
 
 const takesConnections = ({ address, port }: GatewayAddress, withinMs: number): Promise<boolean> =>
   new Promise((resolve) => {
     const socket = connect({ host: address, port });
-    const over = (answers: boolean): void => {
+    const over = (isReachable: boolean): void => {
       clearTimeout(timer);
       socket.destroy();
-      resolve(answers);
+      resolve(isReachable);
     };
     const timer = setTimeout(() => over(false), withinMs);
     socket.once("connect", () => over(true));

@@ -48,7 +48,7 @@ export interface ConntrackFacts {
   readonly max: number;
   /** Packets that were dropped, and connections that were forgotten early, for want of room; since boot, all cores together. */
   readonly dropped: number;
-  readonly forgotten: number;
+  readonly evicted: number;
 }
 
 export function readHost(stateDir: string, agentPid: number | undefined): HostFacts {
@@ -129,5 +129,5 @@ function readConntrack(): ConntrackFacts | undefined {
     const cells = rows.map((row) => Number.parseInt(row.trim().split(/\s+/)[at] ?? "0", 16));
     return at < 0 ? 0 : cells.reduce((sum, cell) => sum + cell, 0);
   };
-  return { count, max, dropped: sumOf("drop"), forgotten: sumOf("early_drop") };
+  return { count, max, dropped: sumOf("drop"), evicted: sumOf("early_drop") };
 }

@@ -11,19 +11,19 @@ export interface NamesFacts {
   /** Why an agent with these options could not capture them. */
   readonly refusal: string | undefined;
   /** A name of the mesh that was asked for; undefined: none is to be had here. */
-  readonly mesh: MeshQuestion | undefined;
+  readonly mesh: MeshLookup | undefined;
   /** The same, asked of systemd-resolved without DNS; undefined: no program does that here. */
-  readonly byResolved: MeshQuestion | undefined;
+  readonly byResolved: MeshLookup | undefined;
   /** Whether each resolver answers at all to a question about the outside. */
-  readonly outside: readonly { readonly resolver: string; readonly answered: Answered }[];
+  readonly external: readonly { readonly resolver: string; readonly result: LookupResult }[];
 }
-export interface MeshQuestion {
+export interface MeshLookup {
   readonly name: string;
   readonly expected: string;
-  readonly answered: Answered;
+  readonly result: LookupResult;
 }
 
-export type Answered =
+export type LookupResult =
   | { readonly is: "answer"; readonly code: string; readonly addresses: readonly string[] }
   | { readonly is: "silence"; readonly why: string };
 
@@ -36,30 +36,30 @@ export function readResolvConf(text = readText("/etc/resolv.conf") ?? ""): reado
 }
 
 /** The root's own servers: what any resolver can say something about. */
-export const OUTSIDE_NAME = ".";
+export const EXTERNAL_NAME = ".";
 
 /** As any resolver's client does: a packet may be lost, and those to an agent that died just now are dropped for a second. */
-const ASK_EVERY_MS = 300;
+const RETRANSMIT_MS = 300;
 
-export async function askResolver(
+export async function queryResolver(
   resolver: string,
   question: { readonly name: string; readonly type: "A" | "NS" },
   timeoutMs: number,
   port = 53,
-): Promise<Answered> {
+): Promise<LookupResult> {
   const { decode, encode } = await import("dns-packet");
   const id = 1 + Math.floor(Math.random() * 65_534);
   const packet = encode({ type: "query", id, flags: 0x0100, questions: [question] });
   return new Promise((resolve) => {
     const socket = createSocket(isIPv6(resolver) ? "udp6" : "udp4");
     let isOver = false;
-    const end = (answered: Answered): void => {
+    const end = (result: LookupResult): void => {
       if (isOver) return;
       isOver = true;
       clearTimeout(timer);
       clearInterval(again);
       socket.close();
-      resolve(answered);
+      resolve(result);
     };
     const timer = setTimeout(
       () => end({ is: "silence", why: `no answer within ${timeoutMs} ms` }),
@@ -67,20 +67,20 @@ export async function askResolver(
     );
     socket.on("error", (error) => end({ is: "silence", why: error.message }));
     socket.on("message", (bytes) => {
-      const answered = readAnswer(bytes, id, decode);
-      if (answered !== undefined) end(answered);
+      const result = parseResponse(bytes, id, decode);
+      if (result !== undefined) end(result);
     });
     const send = (): void =>
       socket.send(packet, port, resolver, (error) => {
         if (error !== null) end({ is: "silence", why: error.message });
       });
-    const again = setInterval(send, ASK_EVERY_MS);
+    const again = setInterval(send, RETRANSMIT_MS);
     send();
   });
 }
 
 /** As programs do that know nothing of DNS (getent(1)). */
-export const askLibc = (name: string, timeoutMs: number): Promise<Answered> =>
+export const queryLibc = (name: string, timeoutMs: number): Promise<LookupResult> =>
   new Promise((resolve) => {
     execFile("getent", ["ahostsv4", name], { timeout: timeoutMs }, (error, stdout) => {
       const addresses = [...new Set(stdout.match(/^[0-9.]+/gm))];
@@ -91,14 +91,14 @@ export const askLibc = (name: string, timeoutMs: number): Promise<Answered> =>
   });
 
 /** Undefined: somebody else's, or no DNS at all. */
-function readAnswer(
+function parseResponse(
   bytes: Uint8Array,
   id: number,
   decode: (bytes: Buffer) => DecodedPacket,
-): Answered | undefined {
+): LookupResult | undefined {
   try {
-    const { id: answeredId, type, answers = [], ...rest } = decode(Buffer.from(bytes));
-    if (answeredId !== id || type !== "response") return undefined;
+    const { id: responseId, type, answers = [], ...rest } = decode(Buffer.from(bytes));
+    if (responseId !== id || type !== "response") return undefined;
     const code = "rcode" in rest && typeof rest.rcode === "string" ? rest.rcode : "NOERROR";
     const addresses = answers.flatMap((one) => (one.type === "A" ? [one.data] : []));
     return { is: "answer", code, addresses };

@@ -7,7 +7,7 @@ export interface Process {
   readonly uid: number;
   /** At most 15 bytes, as the kernel keeps it. */
   readonly name: string;
-  readonly words: readonly string[];
+  readonly args: readonly string[];
 }
 
 /** Beyond it nobody is looked at. */
@@ -27,7 +27,7 @@ export function readProcess(pid: number): Process | undefined {
   const name = readText(`/proc/${pid}/comm`)?.trim();
   const line = readText(`/proc/${pid}/cmdline`);
   if (uid === undefined || name === undefined || line === undefined) return undefined;
-  return { pid, uid, name, words: line.split("\0").filter((word) => word !== "") };
+  return { pid, uid, name, args: line.split("\0").filter((arg) => arg !== "") };
 }
 
 /** Open files that a process may have. */

@@ -20,15 +20,15 @@ export function runProgram(argv: readonly string[], timeoutMs: number): Promise<
       killSignal: "SIGKILL",
       env: { ...process.env, LC_ALL: "C", PATH },
     });
-    const said = { stdout: "", stderr: "" };
+    const output = { stdout: "", stderr: "" };
     for (const name of ["stdout", "stderr"] as const) {
       child[name].setEncoding("utf8").on("data", (text: string) => {
-        if (said[name].length < OUTPUT_CHARS_MAX) said[name] += text;
+        if (output[name].length < OUTPUT_CHARS_MAX) output[name] += text;
       });
     }
     child.on("error", (error: NodeJS.ErrnoException) =>
       resolve({ code: error.code === "ENOENT" ? 127 : 126, stdout: "", stderr: error.message }),
     );
-    child.on("close", (code) => resolve({ code: code ?? 124, ...said }));
+    child.on("close", (code) => resolve({ code: code ?? 124, ...output }));
   });
 }

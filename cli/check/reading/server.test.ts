@@ -8,7 +8,7 @@ import { joinHost } from "../../../agent/control/identity/join.ts";
 import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
 import { type Registry, startRegistry } from "../../../registry/registry.ts";
 import { healthyFacts } from "../../../test/support/base/check-facts.ts";
-import { ask } from "../../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { readHostFiles } from "../../host/state.ts";
 import { checkClock } from "../checks/clock.ts";
 import { checkTrust } from "../checks/trust.ts";
@@ -50,7 +50,9 @@ async function serverAhead(ms: number): Promise<Registry> {
 async function joined(registry: Registry, stateDir: string, aheadMs = 0) {
   const operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
   const request = { host: "vm1", serviceAccounts: [], ttlSeconds: 3_600 };
-  const made = await ask<{ token: string }>(registry, "POST", "/v1/tokens", request, { operator });
+  const made = await apiRequest<{ token: string }>(registry, "POST", "/v1/tokens", request, {
+    operator,
+  });
   const done = await joinHost(made.body.token, stateDir, {
     wallMs: () => Date.now() + aheadMs,
     log: SILENT_LOG,
@@ -64,8 +66,8 @@ async function joined(registry: Registry, stateDir: string, aheadMs = 0) {
 test("a member is known by its certificate, and the server's clock is told to the millisecond", async () => {
   const registry = await serverAhead(60_000);
   const files = await joined(registry, `${directory}/agent`);
-  const asked = { url: registry.url, roots: files.rootsPem, own: files.own };
-  const server = await readServer(asked, TIMES);
+  const target = { url: registry.url, roots: files.rootsPem, own: files.own };
+  const server = await readServer(target, TIMES);
   expect(server.outcome).toMatchObject({
     is: "answered",
     self: { host: "vm1", serviceAccounts: [], serverVersion: "0.0.0-dev" },
@@ -75,11 +77,11 @@ test("a member is known by its certificate, and the server's clock is told to th
   expect(clockGroup(server)).toMatchObject([
     { level: "warning", found: expect.stringContaining("this clock is 60 s behind") },
   ]);
-  const judged = checkTrust(
+  const trustFindings = checkTrust(
     healthyFacts({ nowMs: Date.now(), agent: undefined, files: { ok: true, value: files } }),
   );
-  expect(judged.filter(({ level }) => level !== "ok")).toEqual([]);
-  expect(judged.map(({ check }) => check)).toEqual(["modes", "roots", "certificate"]);
+  expect(trustFindings.filter(({ level }) => level !== "ok")).toEqual([]);
+  expect(trustFindings.map(({ check }) => check)).toEqual(["modes", "roots", "certificate"]);
 });
 
 test("without a certificate the clock is read from the answer's date", async () => {

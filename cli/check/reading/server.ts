@@ -25,7 +25,7 @@ export interface ServerFacts {
       };
 }
 
-export interface AskServer {
+export interface ServerProbe {
   readonly url: string;
   /** PEM. */
   readonly roots: string;
@@ -34,7 +34,7 @@ export interface AskServer {
 }
 
 export async function readServer(
-  { url: text, roots, own }: AskServer,
+  { url: text, roots, own }: ServerProbe,
   { nowMs, timeoutMs }: { readonly nowMs: () => number; readonly timeoutMs: number },
 ): Promise<ServerFacts> {
   try {

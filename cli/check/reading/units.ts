@@ -23,11 +23,11 @@ export async function readUnits(timeoutMs: number): Promise<readonly Unit[] | un
   ).map(({ source }) => source);
   if (!isSystemdHost() || names.length === 0) return undefined;
   const fields = "Id,ActiveState,UnitFileState,Result,NRestarts";
-  const shown = await runProgram(
+  const output = await runProgram(
     ["systemctl", "show", `--property=${fields}`, ...names],
     timeoutMs,
   );
-  return shown.code === 0 ? parseUnits(shown.stdout) : undefined;
+  return output.code === 0 ? parseUnits(output.stdout) : undefined;
 }
 
 export function parseUnits(text: string): readonly Unit[] {

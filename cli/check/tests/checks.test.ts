@@ -106,7 +106,7 @@ test("the kernel: its version, SYN cookies, io_uring, outgoing ports over the ag
 
 test("conntrack: a table that is filling, that is full, that has dropped", () => {
   const conntrack = (count: number, dropped = 0, forgotten = 0) =>
-    withKernel({ conntrack: { count, max: 1_000, dropped, forgotten } });
+    withKernel({ conntrack: { count, max: 1_000, dropped, evicted: forgotten } });
   expect(only(conntrack(750))).toMatchObject({ check: "table-full", level: "warning" });
   expect(only(conntrack(950))).toMatchObject({ check: "table-full", level: "error" });
   expect(only(conntrack(950)).next).toContain("nf_conntrack_max=2000");
@@ -115,19 +115,19 @@ test("conntrack: a table that is filling, that is full, that has dropped", () =>
 });
 
 test("a port in another's hands is told with its holder; one that systemd keeps, or on another address, is not", () => {
-  const nginx = { pid: 77, uid: 33, name: "nginx", words: ["nginx:", "master"] };
-  const taken = (more: object) =>
+  const nginx = { pid: 77, uid: 33, name: "nginx", args: ["nginx:", "master"] };
+  const withListener = (more: object) =>
     bareFacts({
       processes: [...healthy.processes, nginx],
       sockets: [listening(15_006, { uid: 33, pids: [77], ...more })],
     });
-  const found = only(taken({}));
+  const found = only(withListener({}));
   expect(found).toMatchObject({ check: "taken", level: "error" });
   expect(found.found).toContain(
     "port 15006/tcp (inbound) is taken by pid 77 (nginx: nginx: master), uid 33",
   );
   expect(found.next).toContain("systemctl status 77");
-  expect(problems(taken({ pids: [1] }))).toEqual([]);
+  expect(problems(withListener({ pids: [1] }))).toEqual([]);
   expect(problems(bareFacts({ sockets: [listening(15_001, { address: "10.0.0.9" })] }))).toEqual(
     [],
   );
@@ -155,7 +155,7 @@ test("the agent: none, another version, nothing served, a refused version, threa
   expect(only(withStatus({ problems: ["spec.http is odd"] })).found).toContain("spec.http is odd");
   expect(only(withStatus({ threadsReplaced: 2 })).level).toBe("warning");
   const closed = [{ document: "AuthorizationPolicy a/b", unknown: ["spec.x"] }];
-  expect(only(withStatus({ closed })).found).toContain("does not know spec.x");
+  expect(only(withStatus({ failClosed: closed })).found).toContain("does not know spec.x");
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 
@@ -200,13 +200,16 @@ test("the server: away, somebody else, one that does not know the host, another 
 });
 
 test("of two servers one that is away is a warning", () => {
-  const away = { url: "https://10.0.0.6:15010", outcome: { is: "unreachable", why: "x" } } as const;
-  expect(only(healthyFacts({ servers: [...healthy.servers, away] })).level).toBe("warning");
+  const unreachable = {
+    url: "https://10.0.0.6:15010",
+    outcome: { is: "unreachable", why: "x" },
+  } as const;
+  expect(only(healthyFacts({ servers: [...healthy.servers, unreachable] })).level).toBe("warning");
 });
 
 test("before joining: the token's server is looked at, and an expired token is told", () => {
   const token = { host: "vm9", expiresAtMs: NOW_MS + HOUR_MS };
-  const answered = {
+  const reachable = {
     url: URL_OF_SERVER,
     outcome: {
       is: "answered",
@@ -215,8 +218,8 @@ test("before joining: the token's server is looked at, and an expired token is t
       clock: { aheadMs: 10, withinMs: 500 },
     },
   } as const;
-  expect(problems(bareFacts({ token, servers: [answered] }))).toEqual([]);
-  const late = bareFacts({ token: { ...token, expiresAtMs: NOW_MS - 1 }, servers: [answered] });
+  expect(problems(bareFacts({ token, servers: [reachable] }))).toEqual([]);
+  const late = bareFacts({ token: { ...token, expiresAtMs: NOW_MS - 1 }, servers: [reachable] });
   expect(only(late).next).toContain("meshctl token create --host vm9");
 });
 
@@ -274,16 +277,16 @@ test("names: no resolver, one that cannot be captured, one that is silent, a nam
   const names = (more: Partial<Facts["names"]>) =>
     healthyFacts({ names: { ...healthy.names, ...more } });
   const silence = { is: "silence", why: "no answer within 1200 ms" } as const;
-  expect(only(names({ resolvers: [], outside: [], mesh: undefined })).check).toBe("resolvers");
+  expect(only(names({ resolvers: [], external: [], mesh: undefined })).check).toBe("resolvers");
   expect(only(names({ refusal: '"fe80::1%eth0" is no address' })).next).toContain("no-dns");
-  expect(only(names({ outside: [{ resolver: "10.0.0.1", answered: silence }] })).level).toBe(
+  expect(only(names({ external: [{ resolver: "10.0.0.1", result: silence }] })).level).toBe(
     "warning",
   );
   const mesh = { name: "a.default.mesh", expected: "240.240.0.2" };
   const elsewhere = { is: "answer", code: "NXDOMAIN", addresses: [] } as const;
-  expect(only(names({ mesh: { ...mesh, answered: elsewhere } })).found).toContain("is NXDOMAIN");
-  expect(only(names({ mesh: { ...mesh, answered: silence } })).level).toBe("error");
-  expect(only(names({ byResolved: { ...mesh, answered: elsewhere } })).next).toContain("nsswitch");
+  expect(only(names({ mesh: { ...mesh, result: elsewhere } })).found).toContain("is NXDOMAIN");
+  expect(only(names({ mesh: { ...mesh, result: silence } })).level).toBe("error");
+  expect(only(names({ byResolved: { ...mesh, result: elsewhere } })).next).toContain("nsswitch");
 });
 
 test("names: containers whose questions the redirect cannot take", () => {
@@ -297,7 +300,7 @@ test("names: containers whose questions the redirect cannot take", () => {
 
 test("what is wrong with this host as a member is an error that says what to do", () => {
   const trouble = { found: "this machine's clock is 600 s behind", next: "set it" };
-  const status = { ...agentFacts().status, troubles: [trouble] };
+  const status = { ...agentFacts().status, warnings: [trouble] };
   expect(only(withAgent({ status }))).toMatchObject({ level: "error", ...trouble });
 });
 
@@ -327,7 +330,7 @@ test("the redirect: not as planned, not to be had, not wanted; and the trial bef
   });
   expect(redirect({ is: "failed", reason: "no such user" }).found).toContain("no such user");
   const fails = { ok: true, value: { is: "fails", reason: "no nft" } } as const;
-  expect(only(bareFacts({ trial: fails })).found).toContain("no nft");
+  expect(only(bareFacts({ dryRun: fails })).found).toContain("no nft");
   const none = { ...healthy, options: parseAgentOptions(["--redirect", "none"]) };
   expect(problems({ ...none, redirect: undefined })).toEqual([]);
 });
@@ -359,7 +362,7 @@ test("a rule before ours that takes connections is told with the command that re
 });
 
 test("a native table of others whose NAT comes first is told where ours is native too", () => {
-  const chain = { hook: "output", type: "nat", calls: [], turns: ["dnat"] };
+  const chain = { hook: "output", type: "nat", calls: [], verdicts: ["dnat"] };
   const nft = (priority: number, turns: readonly string[] = ["dnat"]) =>
     healthyFacts({
       firewall: {
@@ -367,8 +370,8 @@ test("a native table of others whose NAT comes first is told where ours is nativ
         value: {
           iptables: [],
           nft: [
-            { ...chain, table: "inet ironmesh", name: "hook_out", priority: -101, turns: [] },
-            { ...chain, table: "ip other", name: "out", priority, turns },
+            { ...chain, table: "inet ironmesh", name: "hook_out", priority: -101, verdicts: [] },
+            { ...chain, table: "ip other", name: "out", priority, verdicts: turns },
           ],
         },
       },
@@ -390,7 +393,7 @@ test("leftovers: other meshes' rules, active or not, their programs, and rules o
       group: "leftovers",
       level: "warning",
     });
-  const dataplane = { pid: 88, uid: 100, name: "consul-dataplan", words: [] };
+  const dataplane = { pid: 88, uid: 100, name: "consul-dataplan", args: [] };
   expect(only(healthyFacts({ processes: [...healthy.processes, dataplane] })).found).toContain(
     "Consul",
   );
@@ -441,7 +444,7 @@ test("without root what could not be looked at is a warning, and no error", () =
   const facts = bareFacts({
     isRoot: false,
     firewall: { ok: false, error: AS_ROOT },
-    trial: { ok: false, error: AS_ROOT },
+    dryRun: { ok: false, error: AS_ROOT },
   });
   expect(countsOf(findingsOf(facts))).toMatchObject({ error: 0, warning: 4 });
   const held = listening(15_001, { pids: [] });
@@ -455,25 +458,25 @@ test("without root what could not be looked at is a warning, and no error", () =
 
 test("what admits health checks of this host is told where policies refuse them", () => {
   const { snapshot } = agentFacts();
-  const told = (principal: string): readonly Finding[] => {
+  const findingsFor = (principal: string): readonly Finding[] => {
     const rules = [{ from: [{ principals: [principal] }], to: [], when: [] }];
     const authorization = { deny: [], allow: [{ policy: "default/web", rules }] };
     const workloads = (snapshot?.workloads ?? []).map((one) => ({ ...one, authorization }));
     const facts = withAgent({ snapshot: snapshot && { ...snapshot, workloads } });
     return findingsOf(facts).filter(({ check }) => check === "own-programs");
   };
-  const [found] = told("mesh.test/ns/default/sa/client");
+  const [found] = findingsFor("mesh.test/ns/default/sa/client");
   expect(found?.level).toBe("ok");
   expect(found?.next).toContain("AuthorizationPolicy default/web");
   const rule = JSON.parse(/\{.*\}$/.exec(found?.next ?? "")?.[0] ?? "");
   const [principal] = rule.from[0].source.principals;
   expect(principal).toBe("mesh.test/ns/ironmesh-system/sa/host.vm1");
   expect(rule.to).toEqual([{ operation: { ports: ["9080"] } }]);
-  expect(told(principal)).toEqual([]);
+  expect(findingsFor(principal)).toEqual([]);
 });
 
 test("callers that cannot reach the agent, or count as root", () => {
-  const process = { pid: 7, uid: 33, name: "poller", words: [] };
+  const process = { pid: 7, uid: 33, name: "poller", args: [] };
   const call = { address: "240.240.0.1", port: 80, process, slices: ["web.slice"] };
   const withCallers = (callers: Partial<Facts["callers"]>) =>
     healthyFacts({ callers: { ...healthy.callers, ...callers } });
@@ -490,18 +493,22 @@ test("callers that cannot reach the agent, or count as root", () => {
 });
 
 test("gateways of other networks are named, and those that do not answer", () => {
-  const gateway = (address: string, answers: boolean) => ({ address, port: 15_443, answers });
-  const told = (...gateways: readonly ReturnType<typeof gateway>[]) =>
+  const gateway = (address: string, isReachable: boolean) => ({
+    address,
+    port: 15_443,
+    isReachable,
+  });
+  const findingsFor = (...gateways: readonly ReturnType<typeof gateway>[]) =>
     findingsOf(healthyFacts({ gateways }))
       .filter(({ group }) => group === "networks")
       .map(({ check, level, found }) => [check, level, found]);
   const [open, silent] = [gateway("203.0.113.1", true), gateway("203.0.113.2", false)];
-  expect(told()).toEqual([]);
-  expect(told(open, silent)).toEqual([
+  expect(findingsFor()).toEqual([]);
+  expect(findingsFor(open, silent)).toEqual([
     ["gateways", "ok", "hosts of other networks are called by 203.0.113.1 port 15443"],
     ["silent", "warning", "gateways that do not answer: 203.0.113.2 port 15443"],
   ]);
-  expect(told(silent)).toEqual([
+  expect(findingsFor(silent)).toEqual([
     ["gateways", "error", "no gateway of another network answers: 203.0.113.2 port 15443"],
   ]);
 });

@@ -9,7 +9,7 @@ const CHECKS = new URL("../checks/", import.meta.url).pathname;
 function findings(): readonly string[] {
   const found = readdirSync(CHECKS).flatMap((file) => {
     const source = readFileSync(CHECKS + file, "utf8");
-    const group = /tellerOf\("([a-z]+)"\)/.exec(source)?.[1];
+    const group = /findingsFor\("([a-z]+)"\)/.exec(source)?.[1];
     const names = source.matchAll(/\b(?:error|warning)\)?\(\s*(?:"([a-z_-]+)"|NO_AGENT)/g);
     return [...names].map(([, name = NO_AGENT]) => `${group}/${name}`);
   });

@@ -3,11 +3,11 @@ import { isHostName } from "../../../agent/api/session/join-token.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -23,7 +23,7 @@ const VERBS: Readonly<Record<GrantRequest["change"], string>> = {
   set: "let a host hold these service accounts and no others",
 };
 
-export const addGrant: AddCommand = (program, around) => {
+export const addGrant: AddCommand = (program, cli) => {
   const grant = program
     .command("grant")
     .description("Service accounts that joined hosts may hold. A change needs no new join.");
@@ -31,7 +31,7 @@ export const addGrant: AddCommand = (program, around) => {
     .command("list")
     .summary("show what each host may hold")
     .argument("[host]", "only this one")
-    .action((host: string | undefined, options: GrantOptions) => listGrants(around, host, options));
+    .action((host: string | undefined, options: GrantOptions) => listGrants(cli, host, options));
   withServer(withOutput(list));
   examples(list, "meshctl grant list", "meshctl grant list db-1 -o json");
   for (const change of ["add", "remove", "set"] as const) {
@@ -44,7 +44,7 @@ export const addGrant: AddCommand = (program, around) => {
         "NAMESPACE/ACCOUNT (namespace default if left out)",
       )
       .action((host: string, accounts: readonly string[], options: GrantOptions) =>
-        changeGrant(around, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),
+        changeGrant(cli, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),
       );
     withServer(withOutput(command));
     examples(command, `meshctl grant ${change} db-1 default/ratings`);
@@ -52,15 +52,15 @@ export const addGrant: AddCommand = (program, around) => {
 };
 
 async function listGrants(
-  around: Surroundings,
+  cli: CommandContext,
   host: string | undefined,
   options: GrantOptions,
 ): Promise<void> {
-  const { hosts } = await clientOf(around, options).grants();
-  const shown = hosts.filter((one) => host === undefined || one.host === host);
-  await print(around.terminal, options.output, shown, () => ({
+  const { hosts } = await clientOf(cli, options).grants();
+  const selected = hosts.filter((one) => host === undefined || one.host === host);
+  await print(cli.terminal, options.output, selected, () => ({
     columns: ["host", "service accounts"],
-    rows: shown.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
+    rows: selected.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
     empty:
       host === undefined
         ? "no host has joined yet; `meshctl token create --host NAME` invites one"
@@ -69,15 +69,15 @@ async function listGrants(
 }
 
 async function changeGrant(
-  around: Surroundings,
+  cli: CommandContext,
   host: string,
   request: GrantRequest,
   options: GrantOptions,
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is no host name`);
-  const answer = await clientOf(around, options).changeGrant(host, request);
-  const { serviceAccounts, isChanged } = answer;
-  await print(around.terminal, options.output, answer, () => ({
+  const response = await clientOf(cli, options).changeGrant(host, request);
+  const { serviceAccounts, isChanged } = response;
+  await print(cli.terminal, options.output, response, () => ({
     columns: [],
     rows: [],
     empty: `${host} ${isChanged ? "may now hold" : "already held"} ${serviceAccounts.join(", ") || "no service account"}`,

@@ -6,11 +6,11 @@ import { CommandFailure, usage } from "../../base/failure.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -30,14 +30,14 @@ interface WaitOptions {
   readonly admin?: string;
 }
 
-const WAIT_LOOK_MS = 250;
+const WAIT_POLL_MS = 250;
 
-export const addHost: AddCommand = (program, around) => {
+export const addHost: AddCommand = (program, cli) => {
   const host = program.command("host").description("Labels of hosts, and removal of absent ones.");
   const list = host
     .command("list")
     .summary("show each host's labels, Workloads, group and absence")
-    .action((options: Options) => listHosts(around, options));
+    .action((options: Options) => listHosts(cli, options));
   examples(withServer(withOutput(list)), "meshctl host list");
   const set = host
     .command("set")
@@ -54,12 +54,12 @@ export const addHost: AddCommand = (program, around) => {
       "remove the host when it has been away for this long, or `never`",
     )
     .option("--dry-run", "only show which Workloads the host would gain and lose")
-    .action((name: string, options: SetOptions) => setHost(around, name, options));
+    .action((name: string, options: SetOptions) => setHost(cli, name, options));
   examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
   const prune = host
     .command("prune")
     .summary("remove all hosts that are past their removal time, even if the server holds that")
-    .action((options: Options) => pruneHosts(around, options));
+    .action((options: Options) => pruneHosts(cli, options));
   examples(withServer(withOutput(prune)), "meshctl host prune");
   const wait = host
     .command("wait")
@@ -69,29 +69,29 @@ export const addHost: AddCommand = (program, around) => {
     )
     .option("--timeout <duration>", "how long to wait", "5m")
     .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action((options: WaitOptions) => waitForAgent(around, options));
+    .action((options: WaitOptions) => waitForAgent(cli, options));
   examples(wait, "meshctl host wait --timeout 2m");
 };
 
 const tableOf = (hosts: readonly HostView[]): Table => ({
   columns: ["host", "labels", "workloads", "group", "remove after", "away"],
-  rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, awayMs }) => [
+  rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, disconnectedMs: absentMs }) => [
     name,
     labelsText(labels),
     workloads.join(", ") || "-",
     group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
     removalText(removeAfterMs),
-    awayMs === undefined ? "-" : shortDuration(awayMs),
+    absentMs === undefined ? "-" : shortDuration(absentMs),
   ]),
   empty: "no host has joined yet; `meshctl token create` invites some",
 });
 
-async function listHosts(around: Surroundings, options: Options): Promise<void> {
-  const { hosts } = await clientOf(around, options).hosts();
-  await print(around.terminal, options.output, hosts, () => tableOf(hosts));
+async function listHosts(cli: CommandContext, options: Options): Promise<void> {
+  const { hosts } = await clientOf(cli, options).hosts();
+  await print(cli.terminal, options.output, hosts, () => tableOf(hosts));
 }
 
-async function setHost(around: Surroundings, name: string, options: SetOptions): Promise<void> {
+async function setHost(cli: CommandContext, name: string, options: SetOptions): Promise<void> {
   const { label = {}, unlabel = [], removeAfter: after, dryRun } = options;
   if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is no host name`);
   const labels = { ...label, ...Object.fromEntries(unlabel.map((one) => [one, null])) };
@@ -101,45 +101,45 @@ async function setHost(around: Surroundings, name: string, options: SetOptions):
     throw usage("there is nothing to change", "give --label, --unlabel or --remove-after");
   const seconds =
     after === undefined || after === "never" ? null : parseSeconds("--remove-after", after);
-  const answer = await clientOf(around, options).configureHost(name, {
+  const response = await clientOf(cli, options).configureHost(name, {
     labels,
     removeAfterSeconds: after === undefined ? undefined : seconds,
     isDryRun: dryRun === true,
   });
-  const { terminal } = around;
-  await print(terminal, options.output, answer, () => tableOf([answer.host]));
+  const { terminal } = cli;
+  await print(terminal, options.output, response, () => tableOf([response.host]));
   const [gains, loses] = dryRun ? ["would gain", "would lose"] : ["gains", "loses"];
-  for (const one of answer.gained) terminal.err(`${name} ${gains} Workload ${clean(one)}`);
-  for (const one of answer.lost)
+  for (const one of response.gained) terminal.err(`${name} ${gains} Workload ${clean(one)}`);
+  for (const one of response.lost)
     terminal.err(
       `warning: ${name} ${loses} Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
     );
 }
 
-async function pruneHosts(around: Surroundings, options: Options): Promise<void> {
-  const { removed } = await clientOf(around, options).pruneHosts();
-  await print(around.terminal, options.output, { removed }, () => ({
+async function pruneHosts(cli: CommandContext, options: Options): Promise<void> {
+  const { removed } = await clientOf(cli, options).pruneHosts();
+  await print(cli.terminal, options.output, { removed }, () => ({
     columns: ["removed"],
     rows: removed.map((name) => [name]),
     empty: "no host is past its removal time",
   }));
 }
 
-async function waitForAgent({ terminal }: Surroundings, options: WaitOptions): Promise<void> {
-  const looks = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_LOOK_MS;
+async function waitForAgent({ terminal }: CommandContext, options: WaitOptions): Promise<void> {
+  const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
   const admin = new AdminClient(options.admin);
   // Counts looks instead of reading the clock, because NTP may step it during a first boot.
-  for (let look = 0; ; look++) {
+  for (let polls = 0; ; polls++) {
     const why = await admin.status().then(whyNotServing, (cause: unknown) => {
       if (cause instanceof CommandFailure) return cause.message;
       throw cause;
     });
     if (why === undefined) return terminal.out("this host's agent serves");
-    if (look >= looks)
+    if (polls >= pollsMax)
       throw new CommandFailure(
         `this host's agent does not serve after ${options.timeout}: ${why}`,
         "`journalctl -u ironmesh-join -u ironmesh-agent` shows the reason",
       );
-    await terminal.sleep(WAIT_LOOK_MS);
+    await terminal.sleep(WAIT_POLL_MS);
   }
 }

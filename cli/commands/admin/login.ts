@@ -2,7 +2,7 @@ import { Option } from "commander";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import type { Terminal } from "../../base/terminal.ts";
-import { type AddCommand, examples, type Surroundings } from "../../client/command-context.ts";
+import { type AddCommand, type CommandContext, examples } from "../../client/command-context.ts";
 import {
   type Context,
   chooseContext,
@@ -30,7 +30,7 @@ interface Target {
   trust(): Promise<string>;
 }
 
-export const addLogin: AddCommand = (program, around) => {
+export const addLogin: AddCommand = (program, cli) => {
   const command = program
     .command("login")
     .summary("log in to a config server")
@@ -59,7 +59,7 @@ export const addLogin: AddCommand = (program, around) => {
         .conflicts("tokenFile"),
     )
     .option("--context <name>", "name to remember it by (default: the server's host name)")
-    .action((server: string | undefined, options: LoginOptions) => login(around, server, options));
+    .action((server: string | undefined, options: LoginOptions) => login(cli, server, options));
   examples(
     command,
     "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",
@@ -70,7 +70,7 @@ export const addLogin: AddCommand = (program, around) => {
 };
 
 async function login(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   server: string | undefined,
   options: LoginOptions,
 ): Promise<void> {

@@ -14,12 +14,12 @@ import { usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -27,8 +27,8 @@ import { clean, print, shortDuration } from "../../output/output.ts";
 import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
 import { addRole } from "./operator.ts";
 
-type Shown = ServerOptions & OutputOptions;
-interface SetOptions extends Shown {
+type CommonOptions = ServerOptions & OutputOptions;
+interface SetOptions extends CommonOptions {
   readonly issuer: string;
   readonly clientId: string;
   readonly clientSecretFile?: string;
@@ -41,17 +41,17 @@ interface SetOptions extends Shown {
   readonly deviceFlow: boolean;
 }
 
-export const addOidc: AddCommand = (program, around) => {
+export const addOidc: AddCommand = (program, cli) => {
   const oidc = program
     .command("oidc")
     .summary("let people log in at your OpenID Connect provider")
     .description(
       "Sets the provider at which people log in (`meshctl login --oidc`, and the dashboard), and gives roles to its groups. A person without a binding has no access.",
     );
-  for (const add of [addSet, addShow, addBindings, addSessions, addRemove]) add(oidc, around);
+  for (const add of [addSet, addShow, addBindings, addSessions, addRemove]) add(oidc, cli);
 };
 
-const addSet: AddCommand = (oidc, around) => {
+const addSet: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("set")
     .summary("set the provider; replaces all settings and keeps the bindings")
@@ -71,7 +71,7 @@ const addSet: AddCommand = (oidc, around) => {
     .option("--session <duration>", "how long a login lasts: 1m to 168h", "8h")
     .option("--ca-file <file>", "CAs of the provider's certificate (default: the server machine's)")
     .option("--no-device-flow", "always let the CLI ask for a pasted answer")
-    .action((options: SetOptions) => set(around, options));
+    .action((options: SetOptions) => set(cli, options));
   withServer(withOutput(command));
   examples(
     command,
@@ -79,40 +79,44 @@ const addSet: AddCommand = (oidc, around) => {
   );
 };
 
-async function set(around: Surroundings, options: SetOptions): Promise<void> {
+async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   const { issuer, clientId, clientSecretFile, caFile, groupsClaim } = options;
   const session = parseDuration(options.session);
   if (!session.ok) throw usage(`--session ${session.error}`);
   if (clientSecretFile === undefined && options.publicClient !== true)
     throw usage("the client's secret is missing", "give --client-secret-file, or --public-client");
-  const view = await clientOf(around, options).setProvider({
+  const view = await clientOf(cli, options).setProvider({
     ...{ issuer, clientId, groupsClaim },
     clientSecret:
-      clientSecretFile && (await readSecret(around.terminal, "client secret", clientSecretFile)),
+      clientSecretFile && (await readSecret(cli.terminal, "client secret", clientSecretFile)),
     caPem: caFile && readFileSync(caFile, "utf8"),
-    urls: options.url ?? [new URL(contextOf(around, options).server).origin],
+    urls: options.url ?? [new URL(contextOf(cli, options).server).origin],
     scopes: options.scopes.split(/[, ]+/).filter(Boolean),
     sessionSeconds: Math.floor(session.value / 1000),
     hasDeviceFlow: options.deviceFlow,
   });
-  await show(around, options, view);
-  around.terminal.err("Register each redirect URI at the provider.");
+  await show(cli, options, view);
+  cli.terminal.err("Register each redirect URI at the provider.");
   if (view.bindings.length === 0)
-    around.terminal.err("No person has a role yet. Next: meshctl oidc bind group:NAME admin");
+    cli.terminal.err("No person has a role yet. Next: meshctl oidc bind group:NAME admin");
 }
 
-const addShow: AddCommand = (oidc, around) => {
+const addShow: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("show")
     .summary("show the provider and the bindings")
-    .action(async (options: Shown) =>
-      show(around, options, await clientOf(around, options).provider()),
+    .action(async (options: CommonOptions) =>
+      show(cli, options, await clientOf(cli, options).provider()),
     );
   withServer(withOutput(command));
   examples(command, "meshctl oidc show");
 };
 
-const show = ({ terminal }: Surroundings, { output }: Shown, view: ProviderView): Promise<void> =>
+const show = (
+  { terminal }: CommandContext,
+  { output }: CommonOptions,
+  view: ProviderView,
+): Promise<void> =>
   print(terminal, output, view, () => ({
     columns: [],
     rows: [
@@ -133,10 +137,10 @@ function parseSubject(text: string): string {
   throw usage(`the subject ${JSON.stringify(text)} ${SUBJECT_FORMS}`);
 }
 
-const addBindings: AddCommand = (oidc, around) => {
+const addBindings: AddCommand = (oidc, cli) => {
   const change = async (subject: string, roles: readonly Role[], options: ServerOptions) => {
-    const bound = await clientOf(around, options).bind({ subject, roles });
-    around.terminal.out(`${bound.subject} has ${bound.roles.join(", ") || "no role"}`);
+    const bound = await clientOf(cli, options).bind({ subject, roles });
+    cli.terminal.out(`${bound.subject} has ${bound.roles.join(", ") || "no role"}`);
   };
   const bind = oidc
     .command("bind")
@@ -161,13 +165,13 @@ const addBindings: AddCommand = (oidc, around) => {
   examples(withServer(unbind), "meshctl oidc unbind group:shop-team");
 };
 
-const addSessions: AddCommand = (oidc, around) => {
-  const { terminal } = around;
+const addSessions: AddCommand = (oidc, cli) => {
+  const { terminal } = cli;
   const list = oidc
     .command("sessions")
     .summary("list the people who are logged in")
-    .action(async (options: Shown) => {
-      const { sessions } = await clientOf(around, options).sessions();
+    .action(async (options: CommonOptions) => {
+      const { sessions } = await clientOf(cli, options).sessions();
       await print(terminal, options.output, sessions, () => ({
         columns: ["operator", "roles", "in", "ends in"],
         rows: sessions.map(({ operator, roles, isPage, expiresAtMs }) => [
@@ -183,12 +187,12 @@ const addSessions: AddCommand = (oidc, around) => {
     .summary("end a person's sessions and unused join tokens at once")
     .argument("<operator>", "as `meshctl oidc sessions` lists it")
     .action(async (name: string, options: ServerOptions) => {
-      const answer = await clientOf(around, options).endSessions(name);
-      const { ended, made } = answer;
+      const response = await clientOf(cli, options).endSessions(name);
+      const { ended, made } = response;
       terminal.out(
         `ended ${ended} sessions of ${clean(name)}; the provider can still log the person in again`,
       );
-      warnOfRevokedGroupTokens(terminal, answer);
+      warnOfRevokedGroupTokens(terminal, response);
       if (made.length > 0)
         terminal.err(
           `the person made these operators, whose tokens stay valid: ${made.join(", ")}`,
@@ -197,13 +201,13 @@ const addSessions: AddCommand = (oidc, around) => {
   examples(withServer(revoke), "meshctl oidc revoke oidc:ann@example.com");
 };
 
-const addRemove: AddCommand = (oidc, around) => {
+const addRemove: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("remove")
     .summary("remove the provider with all bindings and sessions; operator tokens stay")
     .action(async (options: ServerOptions) => {
-      await clientOf(around, options).removeProvider();
-      around.terminal.out("removed the provider, its bindings and all sessions");
+      await clientOf(cli, options).removeProvider();
+      cli.terminal.out("removed the provider, its bindings and all sessions");
     });
   examples(withServer(command), "meshctl oidc remove");
 };

@@ -11,11 +11,11 @@ import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   contextOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -26,30 +26,30 @@ import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
 
 const DAY_MS = 86_400_000;
 
-interface Where extends ServerOptions {
+interface TargetOptions extends ServerOptions {
   readonly stateDir?: string;
 }
-interface CreateOptions extends Where, OutputOptions {
+interface CreateOptions extends TargetOptions, OutputOptions {
   readonly ttl: number;
   readonly role?: readonly Role[];
   readonly readOnly?: true;
   readonly replace?: true;
 }
 
-export const addOperator: AddCommand = (program, around) => {
+export const addOperator: AddCommand = (program, cli) => {
   const operator = program
     .command("operator")
     .description(
       "Manage operators' tokens. Each operator has a name, which the audit shows, roles, and a token that expires. On the server's machine root needs no token: --state-dir.",
     );
-  addCreate(operator, around);
-  addList(operator, around);
-  addRoles(operator, around);
-  addExtend(operator, around);
-  addRevoke(operator, around);
+  addCreate(operator, cli);
+  addList(operator, cli);
+  addRoles(operator, cli);
+  addExtend(operator, cli);
+  addRevoke(operator, cli);
 };
 
-const addCreate: AddCommand = (operator, around) => {
+const addCreate: AddCommand = (operator, cli) => {
   const command = operator
     .command("create")
     .summary("make an operator and print the token")
@@ -62,8 +62,8 @@ const addCreate: AddCommand = (operator, around) => {
     )
     .addOption(new Option("--read-only", "the same as --role read").conflicts("role"))
     .option("--replace", "give the operator of this name a new token; the old one ends")
-    .action((name: string, options: CreateOptions) => create(around, name, options));
-  withWhere(withOutput(command));
+    .action((name: string, options: CreateOptions) => create(cli, name, options));
+  withTarget(withOutput(command));
   examples(
     command,
     "meshctl operator create ann",
@@ -73,27 +73,27 @@ const addCreate: AddCommand = (operator, around) => {
   );
 };
 
-const addList: AddCommand = (operator, around) => {
+const addList: AddCommand = (operator, cli) => {
   const command = operator
     .command("list")
     .summary("show operators and when their tokens end")
-    .action((options: Where & OutputOptions) => list(around, options));
-  withWhere(withOutput(command));
+    .action((options: TargetOptions & OutputOptions) => list(cli, options));
+  withTarget(withOutput(command));
   examples(command, "meshctl operator list");
 };
 
-const addRoles: AddCommand = (operator, around) => {
+const addRoles: AddCommand = (operator, cli) => {
   const command = operator
     .command("roles")
     .summary("replace an operator's roles and keep the token")
     .argument("<name>")
     .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
-    .action(async (name: string, wanted: readonly Role[], options: Where) => {
-      const answer = await clientFor(around, options).setRoles(checked(name), wanted);
-      around.terminal.out(`${name} has the roles ${answer.roles.join(", ")}`);
-      warnOfRevokedGroupTokens(around.terminal, answer);
+    .action(async (name: string, wanted: readonly Role[], options: TargetOptions) => {
+      const response = await clientFor(cli, options).setRoles(checked(name), wanted);
+      cli.terminal.out(`${name} has the roles ${response.roles.join(", ")}`);
+      warnOfRevokedGroupTokens(cli.terminal, response);
     });
-  withWhere(command);
+  withTarget(command);
   examples(command, "meshctl operator roles ann write:shop write:search");
 };
 
@@ -103,26 +103,26 @@ export function addRole(text: string, before: readonly Role[] = []): readonly Ro
   throw usage(`the role ${JSON.stringify(text)} ${roleProblem(text)}`);
 }
 
-const addExtend: AddCommand = (operator, around) => {
+const addExtend: AddCommand = (operator, cli) => {
   const command = operator
     .command("extend")
     .summary("keep an operator's token valid for longer")
     .argument("<name>")
     .addOption(ttlOption("from now on; never shortens"))
-    .action((name: string, options: Where & { readonly ttl: number }) =>
-      extend(around, name, options),
+    .action((name: string, options: TargetOptions & { readonly ttl: number }) =>
+      extend(cli, name, options),
     );
-  withWhere(command);
+  withTarget(command);
   examples(command, "meshctl operator extend ann --ttl 180d");
 };
 
-const addRevoke: AddCommand = (operator, around) => {
+const addRevoke: AddCommand = (operator, cli) => {
   const command = operator
     .command("revoke")
     .summary("end an operator's token, open dashboards and unused join tokens at once")
     .argument("<name>")
-    .action((name: string, options: Where) => revoke(around, name, options));
-  withWhere(command);
+    .action((name: string, options: TargetOptions) => revoke(cli, name, options));
+  withTarget(command);
   examples(
     command,
     "meshctl operator revoke ann",
@@ -130,21 +130,21 @@ const addRevoke: AddCommand = (operator, around) => {
   );
 };
 
-const withWhere: typeof withServer = (command) =>
+const withTarget: typeof withServer = (command) =>
   withServer(command).option(
     "--state-dir <dir>",
     "on the server's machine, as root: that server's state directory, in place of a token",
   );
 
-const contextFor = (around: Surroundings, options: Where): Context => {
+const contextFor = (cli: CommandContext, options: TargetOptions): Context => {
   const { stateDir, context } = options;
-  if (stateDir === undefined) return contextOf(around, options);
+  if (stateDir === undefined) return contextOf(cli, options);
   if (context !== undefined)
     throw usage("--context and --state-dir name two servers", "leave one out");
   return localAccess(stateDir);
 };
-const clientFor = (around: Surroundings, options: Where): ServerClient =>
-  new ServerClient(contextFor(around, options), (text) => around.terminal.err(text));
+const clientFor = (cli: CommandContext, options: TargetOptions): ServerClient =>
+  new ServerClient(contextFor(cli, options), (text) => cli.terminal.err(text));
 
 function parseTtl(text: string): number {
   const [, days] = /^(\d{1,4})d$/.exec(text) ?? [];
@@ -162,8 +162,8 @@ const checked = (name: string): string => {
   throw usage("that is no operator's name", "use 1 to 64 letters, digits, `.`, `_`, `@` or `-`");
 };
 
-async function create(around: Surroundings, name: string, options: CreateOptions): Promise<void> {
-  const { terminal } = around;
+async function create(cli: CommandContext, name: string, options: CreateOptions): Promise<void> {
+  const { terminal } = cli;
   const request = {
     name: checked(name),
     ttlSeconds: Math.floor(options.ttl / 1000),
@@ -171,7 +171,7 @@ async function create(around: Surroundings, name: string, options: CreateOptions
     isReadOnly: options.readOnly === true,
     replaces: options.replace === true,
   };
-  const made = await clientFor(around, options).createOperator(request);
+  const made = await clientFor(cli, options).createOperator(request);
   const table = () => ({ columns: [], rows: [], empty: made.token });
   await print(terminal, options.output, { name, ...made }, table);
   warnOfRevokedGroupTokens(terminal, made);
@@ -180,7 +180,7 @@ async function create(around: Surroundings, name: string, options: CreateOptions
       `${name}'s group tokens stay valid: ${made.keptGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl token revoke ID\` for each`,
     );
   if (options.output !== "table") return;
-  const context = contextFor(around, options);
+  const context = contextFor(cli, options);
   terminal.err(
     [
       ...(made.roles === undefined ? [] : [`${name} has the roles ${made.roles.join(", ")}`]),
@@ -190,10 +190,10 @@ async function create(around: Surroundings, name: string, options: CreateOptions
   );
 }
 
-async function list(around: Surroundings, options: Where & OutputOptions): Promise<void> {
-  const { operators } = await clientFor(around, options).operators();
-  const nowMs = around.terminal.nowMs();
-  await print(around.terminal, options.output, operators, () => ({
+async function list(cli: CommandContext, options: TargetOptions & OutputOptions): Promise<void> {
+  const { operators } = await clientFor(cli, options).operators();
+  const nowMs = cli.terminal.nowMs();
+  await print(cli.terminal, options.output, operators, () => ({
     columns: ["name", "roles", "made by", "made", "token ends"],
     rows: operators.map((one) => [
       one.name,
@@ -214,26 +214,23 @@ function endOf({ expiresAtMs }: OperatorView, nowMs: number): string {
 }
 
 async function extend(
-  around: Surroundings,
+  cli: CommandContext,
   name: string,
-  options: Where & { readonly ttl: number },
+  options: TargetOptions & { readonly ttl: number },
 ): Promise<void> {
   const ttlSeconds = Math.floor(options.ttl / 1000);
-  const { expiresAtMs } = await clientFor(around, options).extendOperator(
-    checked(name),
-    ttlSeconds,
-  );
-  around.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
+  const { expiresAtMs } = await clientFor(cli, options).extendOperator(checked(name), ttlSeconds);
+  cli.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
 }
 
-async function revoke(around: Surroundings, name: string, options: Where): Promise<void> {
-  const { terminal } = around;
-  const answer = await clientFor(around, options).revokeOperator(checked(name));
-  const { uninvited, made, left } = answer;
+async function revoke(cli: CommandContext, name: string, options: TargetOptions): Promise<void> {
+  const { terminal } = cli;
+  const response = await clientFor(cli, options).revokeOperator(checked(name));
+  const { uninvited, made, left } = response;
   terminal.out(`${name} is no operator any more`);
   if (uninvited.length > 0)
     terminal.err(`unused join tokens that ${name} made ended too, for ${uninvited.join(", ")}`);
-  warnOfRevokedGroupTokens(terminal, answer);
+  warnOfRevokedGroupTokens(terminal, response);
   if (made.length > 0)
     terminal.err(
       `if the token had leaked: ${name} made the operators ${made.join(", ")}, who are still valid; \`meshctl audit\` shows what else`,

@@ -4,8 +4,8 @@ import { addServerOptions, serverOptionsOf } from "../../options/server-options.
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
 
-export const addServer: AddCommand = (program, around) => {
-  const { programs, setExitCode, terminal } = around;
+export const addServer: AddCommand = (program, cli) => {
+  const { programs, setExitCode, terminal } = cli;
   const command = addServerOptions(program.command("server"))
     .summary("run the config server")
     .description(
@@ -35,6 +35,6 @@ export const addServer: AddCommand = (program, around) => {
     "meshctl server --config /etc/ironmesh/server.conf",
     "meshctl server --registry consul --consul-address https://consul:8501 --consul-token-file /etc/ironmesh/consul-token",
   );
-  addServerInstall(command, around);
-  addServerMigrate(command, around);
+  addServerInstall(command, cli);
+  addServerMigrate(command, cli);
 };

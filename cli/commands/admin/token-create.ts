@@ -9,11 +9,11 @@ import {
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -36,7 +36,7 @@ interface CreateOptions extends OutputOptions, ServerOptions {
 
 const HOST_TTL_SECONDS = 3_600;
 
-export const addTokenCreate: AddCommand = (token, around) => {
+export const addTokenCreate: AddCommand = (token, cli) => {
   const forGroup = (flags: string, prose: string): Option =>
     new Option(flags, `with --group: ${prose}`).conflicts("host");
   const create = token
@@ -86,7 +86,7 @@ export const addTokenCreate: AddCommand = (token, around) => {
       "--address <ip>",
       "address the host's services are reached at (default: where it joins from)",
     )
-    .action((options: CreateOptions) => createToken(around, options));
+    .action((options: CreateOptions) => createToken(cli, options));
   withServer(withOutput(create));
   examples(
     create,
@@ -108,7 +108,7 @@ function parseCount(text: string): number {
   return Number(text);
 }
 
-async function createToken(around: Surroundings, options: CreateOptions): Promise<void> {
+async function createToken(cli: CommandContext, options: CreateOptions): Promise<void> {
   const { host, group, address, label, removeAfter } = options;
   const request: TokenRequest = {
     ...(group === undefined ? forHost(options) : forGroup(group, options)),
@@ -117,11 +117,11 @@ async function createToken(around: Surroundings, options: CreateOptions): Promis
     ...(label === undefined ? {} : { labels: label }),
     ...(removeAfter === undefined ? {} : { removeAfterSeconds: removeAfter }),
   };
-  const created = await clientOf(around, options).createToken(request);
+  const created = await clientOf(cli, options).createToken(request);
   const table = () => ({ columns: [], rows: [], empty: created.token });
-  await print(around.terminal, options.output, created, table);
+  await print(cli.terminal, options.output, created, table);
   if (options.output !== "table") return;
-  around.terminal.err(
+  cli.terminal.err(
     group === undefined
       ? `next, on ${host}: \`meshctl join -\`, then paste the token. It works once, and must not be an argument: others can read those`
       : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See docs/tasks/scaling-groups.md",

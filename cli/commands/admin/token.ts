@@ -3,11 +3,11 @@ import { labelsText } from "../../../agent/api/summary.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -15,18 +15,18 @@ import { clean, print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";
 import { addTokenCreate } from "./token-create.ts";
 
-export const addToken: AddCommand = (program, around) => {
+export const addToken: AddCommand = (program, cli) => {
   const token = program.command("token").description("Invite hosts into the mesh.");
-  addList(token, around);
-  addRevoke(token, around);
-  addTokenCreate(token, around);
+  addList(token, cli);
+  addRevoke(token, cli);
+  addTokenCreate(token, cli);
 };
 
-const addList: AddCommand = (token, around) => {
+const addList: AddCommand = (token, cli) => {
   const command = token
     .command("list")
     .summary("show join tokens that can still be used")
-    .action((options: OutputOptions & ServerOptions) => listTokens(around, options));
+    .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl token list");
 };
@@ -35,7 +35,7 @@ interface RevokeOptions extends ServerOptions {
   readonly expel?: true;
 }
 
-const addRevoke: AddCommand = (token, around) => {
+const addRevoke: AddCommand = (token, cli) => {
   const command = token
     .command("revoke")
     .summary("end a group token, or a join token that is still unused")
@@ -44,7 +44,7 @@ const addRevoke: AddCommand = (token, around) => {
       "--expel",
       "also remove all hosts that joined with this group token, even if it has ended",
     )
-    .action((id: string, options: RevokeOptions) => revokeToken(around, id, options));
+    .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
   withServer(command);
   examples(
     command,
@@ -53,13 +53,13 @@ const addRevoke: AddCommand = (token, around) => {
   );
 };
 
-async function listTokens(around: Surroundings, options: OutputOptions & ServerOptions) {
-  const { tokens } = await clientOf(around, options).joinTokens();
-  const nowMs = around.terminal.nowMs();
+async function listTokens(cli: CommandContext, options: OutputOptions & ServerOptions) {
+  const { tokens } = await clientOf(cli, options).joinTokens();
+  const nowMs = cli.terminal.nowMs();
   const hasMore = tokens.some(
     (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
   );
-  await print(around.terminal, options.output, tokens, () => ({
+  await print(cli.terminal, options.output, tokens, () => ({
     columns: [
       ...["id", "host", "service accounts", "made by", "ends in"],
       ...(hasMore ? ["group", "labels", "remove after"] : []),
@@ -82,15 +82,15 @@ function groupText({ group }: TokenView): string {
   return `${group.name}: ${group.hosts} of ${group.hostsMax} hosts${from}`;
 }
 
-async function revokeToken(around: Surroundings, id: string, options: RevokeOptions) {
+async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
   if (!/^[0-9a-f]{12}$/.test(id))
     throw usage("that is no id of a join token", "`meshctl token list` shows them");
-  const client = clientOf(around, options);
+  const client = clientOf(cli, options);
   const { remaining = [], expelled = [] } = await client.revokeJoinToken(
     id,
     options.expel === true,
   );
-  const { terminal } = around;
+  const { terminal } = cli;
   terminal.out("the join token has ended: no host can join by it");
   for (const host of expelled) terminal.out(`expelled ${clean(host)}`);
   if (remaining.length > 0)

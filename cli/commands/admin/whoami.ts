@@ -1,11 +1,11 @@
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -13,31 +13,31 @@ import { contextsFile, readContexts, writeContexts } from "../../client/contexts
 import { Refusal } from "../../client/server-client.ts";
 import { print } from "../../output/output.ts";
 
-export const addWhoami: AddCommand = (program, around) => {
+export const addWhoami: AddCommand = (program, cli) => {
   const command = program
     .command("whoami")
     .summary("show your name, your roles, and the groups that your provider sent")
-    .action((options: ServerOptions & OutputOptions) => whoami(around, options));
+    .action((options: ServerOptions & OutputOptions) => whoami(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl whoami");
 };
 
-export const addLogout: AddCommand = (program, around) => {
+export const addLogout: AddCommand = (program, cli) => {
   const command = program
     .command("logout")
     .summary("end your session and forget its token")
     .description(
       "Ends a session of `meshctl login --oidc` at the server. An operator token is only removed from this machine: `meshctl operator revoke` ends it.",
     )
-    .action((options: ServerOptions) => logout(around, options));
+    .action((options: ServerOptions) => logout(cli, options));
   withServer(command);
   examples(command, "meshctl logout");
 };
 
-async function whoami(around: Surroundings, options: ServerOptions & OutputOptions): Promise<void> {
-  const self = await clientOf(around, options).login();
+async function whoami(cli: CommandContext, options: ServerOptions & OutputOptions): Promise<void> {
+  const self = await clientOf(cli, options).login();
   const { operator, roles = [], expiresAtMs, subjects = [] } = self;
-  await print(around.terminal, options.output, self, () => ({
+  await print(cli.terminal, options.output, self, () => ({
     columns: [],
     rows: [
       ["operator", operator],
@@ -50,10 +50,10 @@ async function whoami(around: Surroundings, options: ServerOptions & OutputOptio
 }
 
 /** The context keeps its server and CA, so that the next login needs neither. */
-async function logout(around: Surroundings, options: ServerOptions): Promise<void> {
-  const { terminal } = around;
-  const { token } = contextOf(around, options);
-  const { hasEnded } = await clientOf(around, options)
+async function logout(cli: CommandContext, options: ServerOptions): Promise<void> {
+  const { terminal } = cli;
+  const { token } = contextOf(cli, options);
+  const { hasEnded } = await clientOf(cli, options)
     .logout()
     .catch((error: unknown) => {
       if (!(error instanceof Refusal) || error.code !== "unauthorized") throw error;
@@ -61,10 +61,10 @@ async function logout(around: Surroundings, options: ServerOptions): Promise<voi
     });
   const file = contextsFile(terminal.env);
   const { current, contexts } = readContexts(file);
-  const kept = Object.entries(contexts).map(
+  const updated = Object.entries(contexts).map(
     ([name, one]) => [name, one.token === token ? { ...one, token: "" } : one] as const,
   );
-  writeContexts(file, { current, contexts: Object.fromEntries(kept) });
+  writeContexts(file, { current, contexts: Object.fromEntries(updated) });
   terminal.out(
     hasEnded
       ? "logged out"

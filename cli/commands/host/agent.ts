@@ -10,14 +10,14 @@ export const addAgent: AddCommand = (program, { terminal, programs }) => {
     .helpOption(false)
     .allowUnknownOption()
     .argument("[options...]")
-    .action(async (words: string[]) => {
-      const [first, file] = words;
-      if (words.includes("--help") || words.includes("-h")) terminal.out(agentHelp());
+    .action(async (args: string[]) => {
+      const [first, file] = args;
+      if (args.includes("--help") || args.includes("-h")) terminal.out(agentHelp());
       else if (first === "--check-config") {
-        if (file === undefined || words.length > 2)
+        if (file === undefined || args.length > 2)
           throw usage("--check-config FILE stands alone", "meshctl agent --check-config FILE");
         checkAgentConfig(file);
         terminal.out(`${file} is a valid file of options`);
-      } else await programs.agent(parseAgentOptions(words));
+      } else await programs.agent(parseAgentOptions(args));
     });
 };

@@ -9,15 +9,15 @@ import { readFacts } from "../../check/read-facts.ts";
 import { reportText } from "../../check/report.ts";
 import {
   type AddCommand,
+  type CommandContext,
   examples,
   type OutputOptions,
-  type Surroundings,
   withOutput,
 } from "../../client/command-context.ts";
 import { countsOf, type Finding } from "../../host/finding.ts";
 import { print } from "../../output/output.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
-import { warningFor } from "../../shown-token.ts";
+import { warningFor } from "../../token-argument.ts";
 
 interface CheckOptions extends OutputOptions {
   readonly stateDir?: string;
@@ -28,7 +28,7 @@ interface CheckOptions extends OutputOptions {
   readonly problems?: true;
 }
 
-export const addCheck: AddCommand = (program, around) => {
+export const addCheck: AddCommand = (program, cli) => {
   const command: Command = program
     .command("check")
     .summary("what is wrong with this host, and what to do")
@@ -47,7 +47,7 @@ export const addCheck: AddCommand = (program, around) => {
       "--config <file>",
       `options of the agent (default: what runs here, else ${AGENT_CONFIG})`,
     )
-    .action((options: CheckOptions) => check(around, options));
+    .action((options: CheckOptions) => check(cli, options));
   withOutput(command);
   examples(
     command,
@@ -58,12 +58,12 @@ export const addCheck: AddCommand = (program, around) => {
   );
 };
 
-async function check(around: Surroundings, options: CheckOptions): Promise<void> {
-  const { terminal } = around;
+async function check(cli: CommandContext, options: CheckOptions): Promise<void> {
+  const { terminal } = cli;
   const token = await tokenOf(terminal, options);
-  const findings = await findingsHere(around, wordsOf(options), token);
+  const findings = await findingsHere(cli, agentArgsOf(options), token);
   const counts = countsOf(findings);
-  if (counts.error > 0) around.setExitCode(EXIT_FAILED);
+  if (counts.error > 0) cli.setExitCode(EXIT_FAILED);
   const isTable = options.output === "table";
   if (!isTable)
     return print(terminal, options.output, { findings, counts }, () => ({
@@ -77,44 +77,44 @@ async function check(around: Surroundings, options: CheckOptions): Promise<void>
 
 async function tokenOf(
   terminal: Terminal,
-  { token: word, tokenFile }: CheckOptions,
+  { token: arg, tokenFile }: CheckOptions,
 ): Promise<string | undefined> {
-  if (word === undefined && tokenFile === undefined) return undefined;
-  const isWord = word !== undefined && word !== "-";
-  const token = isWord ? word.trim() : await readSecret(terminal, "join token", tokenFile);
-  const warning = warningFor("meshctl check --token", word, token);
+  if (arg === undefined && tokenFile === undefined) return undefined;
+  const isInline = arg !== undefined && arg !== "-";
+  const token = isInline ? arg.trim() : await readSecret(terminal, "join token", tokenFile);
+  const warning = warningFor("meshctl check --token", arg, token);
   if (warning !== undefined) terminal.err(warning);
   return token;
 }
 
 /** As options of `meshctl agent`. */
-const wordsOf = ({ stateDir, adminSocket, config }: CheckOptions): readonly string[] => [
+const agentArgsOf = ({ stateDir, adminSocket, config }: CheckOptions): readonly string[] => [
   ...(config === undefined ? [] : ["--config", config]),
   ...(stateDir === undefined ? [] : ["--state-dir", stateDir]),
   ...(adminSocket === undefined ? [] : ["--admin-socket", adminSocket]),
 ];
 
 async function findingsHere(
-  around: Pick<Surroundings, "programs" | "terminal">,
+  cli: Pick<CommandContext, "programs" | "terminal">,
   typed: readonly string[],
   token: string | undefined,
 ): Promise<readonly Finding[]> {
   const isInstalled = typed.length === 0 && existsSync(AGENT_CONFIG);
-  const words = isInstalled ? ["--config", AGENT_CONFIG] : typed;
-  const facts = await readFacts(around, { words, ...(token === undefined ? {} : { token }) });
+  const args = isInstalled ? ["--config", AGENT_CONFIG] : typed;
+  const facts = await readFacts(cli, { args, ...(token === undefined ? {} : { token }) });
   return findingsOf(facts);
 }
 
 /** After joining: only what is not ok, and a line of counts. `agent`: whether one should be running by now. A check that itself
  *  fails takes nothing back of the join. */
-export async function tellProblems(
-  around: Pick<Surroundings, "programs" | "terminal">,
+export async function printHostProblems(
+  cli: Pick<CommandContext, "programs" | "terminal">,
   typed: readonly string[],
   agent: "here" | "to_come",
 ): Promise<void> {
-  const { terminal } = around;
+  const { terminal } = cli;
   try {
-    const all = await findingsHere(around, typed, undefined);
+    const all = await findingsHere(cli, typed, undefined);
     const findings = agent === "here" ? all : all.filter(({ check }) => check !== NO_AGENT);
     const text = await reportText(findings, { onlyProblems: true, isColour: terminal.isColour });
     terminal.err(`this host was checked: ${text}`);

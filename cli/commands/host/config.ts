@@ -1,11 +1,11 @@
-import { ADMIN_SOCKET, type LookedUpName } from "../../../agent/api/session/admin.ts";
+import { ADMIN_SOCKET, type DnsNameStatus } from "../../../agent/api/session/admin.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   examples,
   type OutputOptions,
-  type Surroundings,
   withOutput,
 } from "../../client/command-context.ts";
 import { print, shortDuration, type Table } from "../../output/output.ts";
@@ -24,8 +24,8 @@ interface View {
   readonly name: string;
   readonly prose: string;
   /** What programs get. */
-  pick(snapshot: Snapshot, names: readonly LookedUpName[]): unknown;
-  draw(snapshot: Snapshot, names: readonly LookedUpName[]): Table;
+  pick(snapshot: Snapshot, names: readonly DnsNameStatus[]): unknown;
+  draw(snapshot: Snapshot, names: readonly DnsNameStatus[]): Table;
 }
 
 const VIEWS: readonly View[] = [
@@ -56,26 +56,30 @@ const VIEWS: readonly View[] = [
   },
 ];
 
-export const addConfig: AddCommand = (program, around) => {
+export const addConfig: AddCommand = (program, cli) => {
   const config = program
     .command("config")
     .description("Shows what this host's agent runs: compiled, as it decides by it.");
   for (const view of VIEWS) {
     const command = viewCommand(config.command(view.name).description(view.prose)).action(
-      (options: ConfigOptions) => show(around, view, options),
+      (options: ConfigOptions) => show(cli, view, options),
     );
     examples(command, `meshctl config ${view.name}`, `meshctl config ${view.name} -o json`);
   }
   const certs = viewCommand(config.command("certs"))
     .description("identities this agent holds certificates for")
-    .action((options: ConfigOptions) => showCertificates(around, options));
+    .action((options: ConfigOptions) => showCertificates(cli, options));
   examples(certs, "meshctl config certs");
 };
 
 const viewCommand = (command: ReturnType<Parameters<AddCommand>[0]["command"]>) =>
   withOutput(command).option("--admin <path>", "the agent's admin socket", ADMIN_SOCKET);
 
-async function show({ terminal }: Surroundings, view: View, options: ConfigOptions): Promise<void> {
+async function show(
+  { terminal }: CommandContext,
+  view: View,
+  options: ConfigOptions,
+): Promise<void> {
   const admin = new AdminClient(options.admin);
   const snapshot = await admin.snapshot();
   // An agent of before there were any would not know the question.
@@ -86,7 +90,10 @@ async function show({ terminal }: Surroundings, view: View, options: ConfigOptio
   );
 }
 
-async function showCertificates({ terminal }: Surroundings, options: ConfigOptions): Promise<void> {
+async function showCertificates(
+  { terminal }: CommandContext,
+  options: ConfigOptions,
+): Promise<void> {
   const certificates = await new AdminClient(options.admin).certificates();
   const nowMs = terminal.nowMs();
   await print(terminal, options.output, certificates, () => ({

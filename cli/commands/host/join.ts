@@ -5,7 +5,7 @@ import { CommandFailure, usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import type { Terminal } from "../../base/terminal.ts";
 import { AdminClient } from "../../client/admin-client.ts";
-import { type AddCommand, examples, type Surroundings } from "../../client/command-context.ts";
+import { type AddCommand, type CommandContext, examples } from "../../client/command-context.ts";
 import { parseAgentOptions, STATE_DIR } from "../../options/agent-options.ts";
 import { joinWhenReady } from "../../service/first-boot.ts";
 import {
@@ -14,13 +14,13 @@ import {
   refuseInstall,
   startService,
 } from "../../service/install.ts";
-import { readStanding, whyNotServing } from "../../service/membership.ts";
+import { readMembership, whyNotServing } from "../../service/membership.ts";
 import { isRoot, isSystemdHost } from "../../service/system.ts";
 import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "../../service/unit-files.ts";
-import { warningFor } from "../../shown-token.ts";
-import { tellProblems } from "./check.ts";
+import { warningFor } from "../../token-argument.ts";
+import { printHostProblems } from "./check.ts";
 
-interface Given {
+interface JoinOptions {
   readonly stateDir: string;
   readonly run?: true;
   readonly service: boolean;
@@ -34,7 +34,7 @@ interface Given {
 /** From the start of the service to its first version served. */
 const SERVING_MAX_MS = 15_000;
 
-export const addJoin: AddCommand = (program, around) => {
+export const addJoin: AddCommand = (program, cli) => {
   const command = program
     .command("join")
     .summary("make this host a member of the mesh")
@@ -63,7 +63,7 @@ export const addJoin: AddCommand = (program, around) => {
         `install and start ${JOIN_UNIT}, which joins as soon as ${JOIN_TOKEN_FILE} exists`,
       ).conflicts(["run", "wait", "name", "tokenFile"]),
     )
-    .action((word: string | undefined, given: Given) => join(around, word, given));
+    .action((arg: string | undefined, given: JoinOptions) => join(cli, arg, given));
   examples(
     command,
     "meshctl join -",
@@ -73,80 +73,84 @@ export const addJoin: AddCommand = (program, around) => {
   );
 };
 
-async function join(around: Surroundings, word: string | undefined, given: Given): Promise<void> {
-  const { terminal, programs } = around;
+async function join(
+  cli: CommandContext,
+  arg: string | undefined,
+  given: JoinOptions,
+): Promise<void> {
+  const { terminal, programs } = cli;
   const { stateDir, run } = given;
   const begunMs = terminal.nowMs();
   const installs =
     given.service && run !== true && stateDir === STATE_DIR && isSystemdHost() && isRoot();
-  if (given.atBoot ?? given.wait) return joinUnattended(around, word, given, installs);
+  if (given.atBoot ?? given.wait) return joinUnattended(cli, arg, given, installs);
   // The token is good for one use: what can be known against this host is told before.
-  if (installs) await refuse(around);
-  const token = await readToken(terminal, word, given.tokenFile);
+  if (installs) await preflight(cli);
+  const token = await readToken(terminal, arg, given.tokenFile);
   if (installs) {
     const parsed = parseJoinToken(token);
     if (!parsed.ok) throw usage(parsed.error, "ask an operator: meshctl token create --host HOST");
     installService();
   }
-  terminal.out(await useToken(around, token, given));
+  terminal.out(await useToken(cli, token, given));
   if (run === true) {
-    if (given.check) await tellProblems(around, ["--state-dir", stateDir], "to_come");
+    if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
     await programs.agent(parseAgentOptions(["--state-dir", stateDir]));
     return;
   }
   if (installs) {
     startService(stateDir);
     terminal.out(
-      `${await untilServing(around)} ${seconds(terminal.nowMs() - begunMs)} after the start`,
+      `${await untilServing(cli)} ${seconds(terminal.nowMs() - begunMs)} after the start`,
     );
-    if (given.check) await tellProblems(around, [], "here");
+    if (given.check) await printHostProblems(cli, [], "here");
     terminal.err("next: meshctl status --agent, or apply a Workload that names this host");
     return;
   }
-  if (given.check) await tellProblems(around, ["--state-dir", stateDir], "to_come");
+  if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
   const where = stateDir === STATE_DIR ? "" : ` --state-dir ${stateDir}`;
   terminal.err(`next: meshctl agent${where}`);
 }
 
 /** Returns a line for the user. A member does not use a group token again, because it would take a second place in the group. */
 async function useToken(
-  { programs }: Surroundings,
+  { programs }: CommandContext,
   token: string,
-  { stateDir, name }: Given,
+  { stateDir, name }: JoinOptions,
 ): Promise<string> {
   const parsed = parseJoinToken(token);
   const isGroupToken = parsed.ok && isNamePattern(parsed.value.host);
-  const standing = isGroupToken ? await readStanding(stateDir) : undefined;
-  if (standing?.is === "member")
-    return `${standing.host} is a member already, so the token was not used; to join anew, run \`meshctl leave\` first`;
+  const membership = isGroupToken ? await readMembership(stateDir) : undefined;
+  if (membership?.is === "member")
+    return `${membership.host} is a member already, so the token was not used; to join anew, run \`meshctl leave\` first`;
   const joined = await programs.join(token, stateDir, { name });
   if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.next || undefined);
   return `${joined.value.host} has joined ${joined.value.trustDomain}`;
 }
 
 async function joinUnattended(
-  around: Surroundings,
-  word: string | undefined,
-  { atBoot, tokenFile, stateDir, name, service }: Given,
+  cli: CommandContext,
+  arg: string | undefined,
+  { atBoot, tokenFile, stateDir, name, service }: JoinOptions,
   installs: boolean,
 ): Promise<void> {
   if (atBoot === true) {
-    if (word !== undefined || stateDir !== STATE_DIR || !service)
+    if (arg !== undefined || stateDir !== STATE_DIR || !service)
       throw usage(
         "--at-boot takes no token and no other option",
         `put the token into ${JOIN_TOKEN_FILE}`,
       );
     installJoinUnit();
-    around.terminal.out(`${JOIN_UNIT} is enabled: it joins as soon as ${JOIN_TOKEN_FILE} exists`);
+    cli.terminal.out(`${JOIN_UNIT} is enabled: it joins as soon as ${JOIN_TOKEN_FILE} exists`);
     return;
   }
-  if (word !== undefined || tokenFile === undefined || tokenFile === "-")
+  if (arg !== undefined || tokenFile === undefined || tokenFile === "-")
     throw usage("--wait reads the token from a file", "name the file with --token-file");
   const prepare = async (): Promise<void> => {
-    await refuse(around);
+    await preflight(cli);
     installService();
   };
-  await joinWhenReady(around, {
+  await joinWhenReady(cli, {
     tokenFile,
     stateDir,
     name,
@@ -156,29 +160,29 @@ async function joinUnattended(
 
 async function readToken(
   terminal: Terminal,
-  word: string | undefined,
+  arg: string | undefined,
   file: string | undefined,
 ): Promise<string> {
-  if (word !== undefined && file !== undefined)
+  if (arg !== undefined && file !== undefined)
     throw usage("the token is given twice", "leave out one of `-` and --token-file");
-  const isWord = word !== undefined && word !== "-";
-  const token = isWord ? word.trim() : await readSecret(terminal, "join token", file);
-  const warning = file === undefined ? warningFor("meshctl join", word, token) : undefined;
+  const isInline = arg !== undefined && arg !== "-";
+  const token = isInline ? arg.trim() : await readSecret(terminal, "join token", file);
+  const warning = file === undefined ? warningFor("meshctl join", arg, token) : undefined;
   if (warning !== undefined) terminal.err(warning);
   return token;
 }
 
-async function refuse({ programs }: Surroundings): Promise<void> {
+async function preflight({ programs }: CommandContext): Promise<void> {
   const refusal = refuseInstall();
   if (refusal !== undefined) throw refusal;
   const config = existsSync(AGENT_CONFIG) ? ["--config", AGENT_CONFIG] : [];
   const options = parseAgentOptions(config);
   // An old kernel is tried first. Its missing features are only warnings, which the check after the join prints.
   if (options.redirect !== "none" && (await programs.kernelGaps(options)).length > 0) {
-    const trial = await programs.tryRedirect(options);
-    if (trial.is === "fails")
+    const dryRun = await programs.tryRedirect(options);
+    if (dryRun.is === "fails")
       throw new CommandFailure(
-        `the redirect does not work on this kernel: ${trial.reason}`,
+        `the redirect does not work on this kernel: ${dryRun.reason}`,
         "`meshctl check` lists the missing features; the token is still good",
       );
   }
@@ -191,7 +195,7 @@ async function refuse({ programs }: Surroundings): Promise<void> {
 }
 
 /** Up is not yet serving: the first version comes from the server. */
-async function untilServing({ terminal }: Surroundings): Promise<string> {
+async function untilServing({ terminal }: CommandContext): Promise<string> {
   const untilMs = terminal.nowMs() + SERVING_MAX_MS;
   const config = parseAgentOptions(["--config", AGENT_CONFIG]);
   const admin = new AdminClient(config.adminSocket);

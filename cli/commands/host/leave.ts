@@ -1,24 +1,22 @@
 import { existsSync } from "node:fs";
 import { CommandFailure } from "../../base/failure.ts";
 import type { Terminal } from "../../base/terminal.ts";
-import type { AddCommand, Surroundings } from "../../client/command-context.ts";
+import type { AddCommand, CommandContext } from "../../client/command-context.ts";
 import { agentOptionLines, parseAgentOptions } from "../../options/agent-options.ts";
-import { sayFarewell } from "../../service/deregister.ts";
+import { deregisterHost } from "../../service/deregister.ts";
 import { removeFiles, stopAgent } from "../../service/remove.ts";
 import { isSystemdHost } from "../../service/system.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
 
-export const addLeave: AddCommand = (program, around) => {
+export const addLeave: AddCommand = (program, cli) => {
   program
     .command("leave")
     .summary("take this host out of the mesh")
     .helpOption(false)
     .allowUnknownOption()
     .argument("[options...]")
-    .action((words: string[]) =>
-      words.includes("--help") || words.includes("-h")
-        ? around.terminal.out(help())
-        : leave(around, words),
+    .action((args: string[]) =>
+      args.includes("--help") || args.includes("-h") ? cli.terminal.out(help()) : leave(cli, args),
     );
 };
 
@@ -40,11 +38,11 @@ const help = (): string =>
   ].join("\n");
 
 async function leave(
-  { terminal, programs }: Surroundings,
-  words: readonly string[],
+  { terminal, programs }: CommandContext,
+  args: readonly string[],
 ): Promise<void> {
-  const isPurged = words.includes("--purge");
-  const typed = words.filter((word) => word !== "--purge");
+  const isPurged = args.includes("--purge");
+  const typed = args.filter((arg) => arg !== "--purge");
   const options = parseAgentOptions([...installedConfig(typed), ...typed]);
   const wasRunning = await stopAgent(options, terminal);
   terminal.out(wasRunning ? "the agent is stopped" : "no agent runs here");
@@ -55,36 +53,34 @@ async function leave(
       "mend it, then `meshctl leave` again: nothing else was removed",
     );
   terminal.out("the redirect is cleared");
-  await tellServer(terminal, options.stateDir);
+  await deregister(terminal, options.stateDir);
   const removed = removeFiles(options, isPurged);
-  for (const what of removed) terminal.out(`removed ${what}`);
+  for (const item of removed) terminal.out(`removed ${item}`);
   if (!isPurged && existsSync(options.stateDir))
     terminal.err(`${options.stateDir} stays: it holds the host's old keys; --purge removes it`);
 }
 
 /** After the agent has stopped, so that nobody asks in between; before its keys are gone. */
-async function tellServer(terminal: Terminal, stateDir: string): Promise<void> {
-  const farewell = await sayFarewell(stateDir);
-  if (farewell.is === "told") terminal.out(`the config server has forgotten ${farewell.host}`);
-  if (farewell.is === "copy")
-    terminal.out(`this machine was a copy, and its original stays in the mesh (${farewell.why})`);
-  if (farewell.is === "kept")
+async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
+  const result = await deregisterHost(stateDir);
+  if (result.is === "told") terminal.out(`the config server has forgotten ${result.host}`);
+  if (result.is === "copy")
+    terminal.out(`this machine was a copy, and its original stays in the mesh (${result.why})`);
+  if (result.is === "kept")
+    terminal.out(`this machine may be a copy, so ${result.host} stays in the mesh (${result.why})`);
+  if (result.is === "copy" || result.is === "kept")
     terminal.out(
-      `this machine may be a copy, so ${farewell.host} stays in the mesh (${farewell.why})`,
+      `only if ${result.host} itself must leave too, an operator runs: meshctl expel ${result.host}`,
     );
-  if (farewell.is === "copy" || farewell.is === "kept")
-    terminal.out(
-      `only if ${farewell.host} itself must leave too, an operator runs: meshctl expel ${farewell.host}`,
-    );
-  if (farewell.is !== "untold") return;
-  terminal.err(`the config server could not be told that this host leaves: ${farewell.why}`);
+  if (result.is !== "untold") return;
+  terminal.err(`the config server could not be told that this host leaves: ${result.why}`);
   terminal.err(
-    `next: if \`meshctl status\` still lists it, an operator runs: meshctl expel ${farewell.host}`,
+    `next: if \`meshctl status\` still lists it, an operator runs: meshctl expel ${result.host}`,
   );
 }
 
 /** On a systemd host the agent's options are in its file. */
-const installedConfig = (words: readonly string[]): readonly string[] =>
-  isSystemdHost() && existsSync(AGENT_CONFIG) && !words.some((word) => word.startsWith("--config"))
+const installedConfig = (args: readonly string[]): readonly string[] =>
+  isSystemdHost() && existsSync(AGENT_CONFIG) && !args.some((arg) => arg.startsWith("--config"))
     ? ["--config", AGENT_CONFIG]
     : [];

@@ -1,29 +1,29 @@
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import {
   type MemberReport,
-  type MembersAnswer,
+  type MembersResponse,
   wrongClockOf,
 } from "../../../agent/api/session/gossip.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { clockWords, print, shortDuration, type Table } from "../../output/output.ts";
+import { clockSkewText, print, shortDuration, type Table } from "../../output/output.ts";
 
 interface MembersOptions extends OutputOptions, ServerOptions {
   readonly agent?: true;
   readonly admin?: string;
 }
 
-export const addMembers: AddCommand = (program, around) => {
+export const addMembers: AddCommand = (program, cli) => {
   const command = program
     .command("members")
     .summary("who of the gossip pool is alive")
@@ -32,27 +32,27 @@ export const addMembers: AddCommand = (program, around) => {
     )
     .option("--agent", "ask this host's agent instead of the config server")
     .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
-    .action((options: MembersOptions) => members(around, options));
+    .action((options: MembersOptions) => members(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl members", "meshctl members -o json", "meshctl members --agent");
 };
 
-async function members(around: Surroundings, options: MembersOptions): Promise<void> {
-  const asksAgent = options.agent === true || options.admin !== undefined;
-  const answer = asksAgent
+async function members(cli: CommandContext, options: MembersOptions): Promise<void> {
+  const usesAgent = options.agent === true || options.admin !== undefined;
+  const response = usesAgent
     ? await new AdminClient(options.admin).members()
-    : await clientOf(around, options).members();
-  if (answer.members.some(({ isDown }) => isDown)) around.setExitCode(EXIT_FAILED);
-  await print(around.terminal, options.output, answer, () =>
-    membersTable(answer, around.terminal.nowMs()),
+    : await clientOf(cli, options).members();
+  if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
+  await print(cli.terminal, options.output, response, () =>
+    membersTable(response, cli.terminal.nowMs()),
   );
-  if (answer.unlisted !== undefined)
-    around.terminal.err(
-      `${answer.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
+  if (response.unlisted !== undefined)
+    cli.terminal.err(
+      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
     );
 }
 
-function membersTable({ observer, members }: MembersAnswer, nowMs: number): Table {
+function membersTable({ observer, members }: MembersResponse, nowMs: number): Table {
   return {
     columns: ["member", "address", "state", "since", "round trip", `traffic from ${observer}`],
     rows: members.map((member) => [
@@ -69,6 +69,6 @@ function membersTable({ observer, members }: MembersAnswer, nowMs: number): Tabl
 
 function trafficOf(member: MemberReport): string {
   const clockAheadMs = wrongClockOf(member);
-  if (clockAheadMs !== undefined) return `NO: ${clockWords(clockAheadMs)}`;
+  if (clockAheadMs !== undefined) return `NO: ${clockSkewText(clockAheadMs)}`;
   return member.isDown ? "NO" : member.status === "unheard" ? "yes, never heard" : "yes";
 }

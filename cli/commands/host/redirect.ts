@@ -1,6 +1,6 @@
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
-import type { AddCommand, Surroundings } from "../../client/command-context.ts";
+import type { AddCommand, CommandContext } from "../../client/command-context.ts";
 import { agentOptionLines, parseAgentOptions } from "../../options/agent-options.ts";
 import type { RedirectVerb } from "../../options/programs.ts";
 
@@ -20,7 +20,7 @@ const CONFIRM_WITHIN = "--confirm-within";
 const WITHIN_MIN_MS = 5_000;
 const WITHIN_MAX_MS = 3_600_000;
 
-export const addRedirect: AddCommand = (program, around) => {
+export const addRedirect: AddCommand = (program, cli) => {
   const redirect = program
     .command("redirect")
     .description(
@@ -33,10 +33,10 @@ export const addRedirect: AddCommand = (program, around) => {
       .helpOption(false)
       .allowUnknownOption()
       .argument("[options...]")
-      .action((words: string[]) =>
-        words.includes("--help") || words.includes("-h")
-          ? around.terminal.out(helpOf(verb, prose))
-          : run(around, verb, words),
+      .action((args: string[]) =>
+        args.includes("--help") || args.includes("-h")
+          ? cli.terminal.out(helpOf(verb, prose))
+          : run(cli, verb, args),
       );
   }
 };
@@ -73,27 +73,27 @@ function takeConfirmWithin(given: readonly string[]): {
   readonly confirmWithinMs?: number;
   readonly rest: readonly string[];
 } {
-  const words = given.flatMap((word) =>
-    word.startsWith(`${CONFIRM_WITHIN}=`) ? word.split("=", 2) : [word],
+  const args = given.flatMap((arg) =>
+    arg.startsWith(`${CONFIRM_WITHIN}=`) ? arg.split("=", 2) : [arg],
   );
-  const at = words.indexOf(CONFIRM_WITHIN);
-  if (at < 0) return { rest: words };
-  const parsed = parseDuration(words[at + 1] ?? "");
+  const at = args.indexOf(CONFIRM_WITHIN);
+  if (at < 0) return { rest: args };
+  const parsed = parseDuration(args[at + 1] ?? "");
   if (!parsed.ok || parsed.value < WITHIN_MIN_MS || parsed.value > WITHIN_MAX_MS)
     throw usage(`${CONFIRM_WITHIN} must be a duration from 5s to 1h`, `${CONFIRM_WITHIN} 60s`);
-  return { confirmWithinMs: parsed.value, rest: words.toSpliced(at, 2) };
+  return { confirmWithinMs: parsed.value, rest: args.toSpliced(at, 2) };
 }
 
 async function run(
-  { terminal, programs, setExitCode }: Surroundings,
+  { terminal, programs, setExitCode }: CommandContext,
   verb: RedirectVerb,
-  words: readonly string[],
+  args: readonly string[],
 ): Promise<void> {
-  const isBoot = verb === "apply" && words.includes("--boot");
-  const { confirmWithinMs, rest } = verb === "apply" ? takeConfirmWithin(words) : { rest: words };
+  const isBoot = verb === "apply" && args.includes("--boot");
+  const { confirmWithinMs, rest } = verb === "apply" ? takeConfirmWithin(args) : { rest: args };
   if (isBoot && confirmWithinMs !== undefined)
     throw usage(`--boot and ${CONFIRM_WITHIN} exclude each other`, "leave out --boot");
-  const options = parseAgentOptions(isBoot ? rest.filter((word) => word !== "--boot") : rest);
+  const options = parseAgentOptions(isBoot ? rest.filter((arg) => arg !== "--boot") : rest);
   if (options.redirect === "none")
     throw usage("--redirect none: there is nothing to do", "give auto, iptables or nft");
   const outcome = await programs.redirect(verb, options, { isBoot, confirmWithinMs });

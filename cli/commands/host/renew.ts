@@ -4,7 +4,7 @@ import { AdminClient } from "../../client/admin-client.ts";
 import { type AddCommand, examples } from "../../client/command-context.ts";
 
 const WITHIN_MS = 15_000;
-const LOOKS_EVERY_MS = 50;
+const POLL_INTERVAL_MS = 50;
 
 /** New keys and certificates for this host and its workloads, before they are due. */
 export const addRenew: AddCommand = (program, { terminal }) => {
@@ -32,7 +32,7 @@ export const addRenew: AddCommand = (program, { terminal }) => {
             `${old.length} of ${now.length} certificates are not renewed yet: ${old.map(({ identity }) => identity).join(", ")}`,
             "the agent goes on trying and its log says why it cannot; `meshctl status --agent` says whether it reaches its server",
           );
-        await new Promise((resolve) => setTimeout(resolve, LOOKS_EVERY_MS));
+        await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
       }
     });
   examples(command, "meshctl renew", "meshctl renew --admin /srv/ironmesh/admin.sock");

@@ -7,11 +7,11 @@ import { severalServers } from "../../canary/several-servers.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOf,
   examples,
   type ServerOptions,
-  type Surroundings,
   withServer,
 } from "../../client/command-context.ts";
 import { ServerClient } from "../../client/server-client.ts";
@@ -36,7 +36,7 @@ const OBSERVE_MIN_MS = 20_000;
 const OBSERVE_MAX_MS = 86_400_000;
 const LOCAL_OPTIONS = ["admin", "rollback"];
 
-export const addUpgrade: AddCommand = (program, around) => {
+export const addUpgrade: AddCommand = (program, cli) => {
   const command: Command = program
     .command("upgrade")
     .summary("upgrade this host's agent in place, or the fleet with --canary")
@@ -64,15 +64,15 @@ export const addUpgrade: AddCommand = (program, around) => {
     .option("--dry-run", "print the waves and change nothing")
     .action((options: UpgradeOptions) => {
       refuseMixed(command, options.canary === true);
-      if (options.canary !== true) return upgradeHere(around, options);
+      if (options.canary !== true) return upgradeHere(cli, options);
       const plan = planOf(options);
-      const own = clientOf(around, options);
+      const own = clientOf(cli, options);
       // Servers of one mesh share the CA and the operators' tokens.
       const others = (options.alsoServer ?? []).map(
-        (server) => new ServerClient({ ...contextOf(around, options), server }),
+        (server) => new ServerClient({ ...contextOf(cli, options), server }),
       );
       const client = others.length === 0 ? own : severalServers([own, ...others]);
-      return runCanary(plan, { terminal: around.terminal, client });
+      return runCanary(plan, { terminal: cli.terminal, client });
     });
   withServer(command);
   examples(
@@ -96,7 +96,7 @@ function refuseMixed(command: Command, isCanary: boolean): void {
     throw usage("--hosts cannot be used with --percent");
 }
 
-async function upgradeHere({ terminal }: Surroundings, options: UpgradeOptions): Promise<void> {
+async function upgradeHere({ terminal }: CommandContext, options: UpgradeOptions): Promise<void> {
   const agent = new AdminClient(options.admin);
   const before = await agent.status();
   await (options.rollback === true ? agent.rollBack() : agent.upgrade());

@@ -15,10 +15,10 @@ import { AUDIT_CURSOR, type AuditPage } from "../../../agent/api/operator/audit.
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type ServerOptions,
-  type Surroundings,
   withServer,
 } from "../../client/command-context.ts";
 import { clean, jsonText } from "../../output/output.ts";
@@ -33,7 +33,7 @@ type Gap = AuditPage["missing"][number];
 
 const CSV_HEAD = "id,time,version,who,what,changes";
 
-export const addAuditExport: AddCommand = (audit, around) => {
+export const addAuditExport: AddCommand = (audit, cli) => {
   const command = audit
     .command("export")
     .summary("write all records, oldest first, as JSON Lines or CSV")
@@ -51,7 +51,7 @@ export const addAuditExport: AddCommand = (audit, around) => {
       ).conflicts("after"),
     )
     .action((options: ExportOptions) =>
-      exportAudit(around, { ...audit.opts<ServerOptions>(), ...options }),
+      exportAudit(cli, { ...audit.opts<ServerOptions>(), ...options }),
     );
   withServer(command);
   examples(
@@ -61,14 +61,14 @@ export const addAuditExport: AddCommand = (audit, around) => {
   );
 };
 
-async function exportAudit(around: Surroundings, options: ExportOptions): Promise<void> {
-  const { terminal } = around;
+async function exportAudit(cli: CommandContext, options: ExportOptions): Promise<void> {
+  const { terminal } = cli;
   const { appendTo: file, format } = options;
   const first = firstCursor(options);
-  const client = clientOf(around, options);
+  const client = clientOf(cli, options);
   let head = format === "csv" && (file === undefined || !existsSync(file)) ? [CSV_HEAD] : [];
   let [cursor, count] = [first, 0];
-  const gaps = new Gaps(around, first !== undefined);
+  const gaps = new Gaps(cli, first !== undefined);
   for (let isLast = false; !isLast; ) {
     const page = await client.auditPage(cursor).catch((cause: unknown) => {
       gaps.end(); // the saved cursor is already past these gaps, so the next run cannot report them
@@ -96,12 +96,12 @@ function firstCursor({ after, appendTo }: ExportOptions): string | undefined {
 
 /** Reports lost records. Gaps that come from the store's bounds share one warning, because there may be thousands. */
 class Gaps {
-  readonly #around: Surroundings;
+  readonly #cli: CommandContext;
   readonly #isResumed: boolean;
   #dropped: Gap | undefined;
 
-  constructor(around: Surroundings, isResumed: boolean) {
-    this.#around = around;
+  constructor(cli: CommandContext, isResumed: boolean) {
+    this.#cli = cli;
     this.#isResumed = isResumed;
   }
 
@@ -117,7 +117,7 @@ class Gaps {
   }
 
   #report([from, to]: Gap, lost: string, isFailure: boolean): void {
-    const { terminal, setExitCode } = this.#around;
+    const { terminal, setExitCode } = this.#cli;
     terminal.err(`warning: the server no longer has ${lost} of versions ${from} to ${to}`);
     if (isFailure) setExitCode(EXIT_FAILED);
   }

@@ -1,14 +1,14 @@
 import { InvalidArgumentError } from "commander";
-import { type FieldChange, isWanted } from "../../../agent/api/operator/audit.ts";
+import { type FieldChange, matchesAuditFilter } from "../../../agent/api/operator/audit.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -26,7 +26,7 @@ interface AuditOptions extends OutputOptions, ServerOptions {
   readonly changes?: true;
 }
 
-export const addAudit: AddCommand = (program, around) => {
+export const addAudit: AddCommand = (program, cli) => {
   const command = program
     .command("audit")
     .summary("who changed what in the mesh, newest first")
@@ -36,8 +36,8 @@ export const addAudit: AddCommand = (program, around) => {
     .option("--match <text>", "only records that contain this text, such as `shop/`")
     .option("--since <time>", "only records since then: 90m, 24h, or 2026-01-31T12:00Z")
     .option("--changes", "show the changed fields below each resource")
-    .action((options: AuditOptions) => audit(around, options));
-  addAuditExport(command, around);
+    .action((options: AuditOptions) => audit(cli, options));
+  addAuditExport(command, cli);
   withServer(withOutput(command));
   examples(
     command,
@@ -61,14 +61,14 @@ function parseLimit(text: string): number {
   throw new InvalidArgumentError(`It takes a whole number from 1 to ${LIMIT_MAX}.`);
 }
 
-async function audit(around: Surroundings, options: AuditOptions): Promise<void> {
+async function audit(cli: CommandContext, options: AuditOptions): Promise<void> {
   const { who, match: text, since } = options;
-  const sinceMs = since === undefined ? undefined : parseSince(since, around.terminal.nowMs());
+  const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
   const filter = { who, text, sinceMs };
-  const answer = await clientOf(around, options).audit(options.limit, filter);
+  const response = await clientOf(cli, options).audit(options.limit, filter);
   // An older server ignores the filter.
-  const records = answer.records.filter((record) => isWanted(record, filter));
-  await print(around.terminal, options.output, records, () => ({
+  const records = response.records.filter((record) => matchesAuditFilter(record, filter));
+  await print(cli.terminal, options.output, records, () => ({
     columns: ["time", "version", "who", "what"],
     rows: records.flatMap(({ atMs, version, who, what, changes = [] }) => [
       [new Date(atMs).toISOString().slice(0, 19), String(version), who, what],

@@ -1,12 +1,12 @@
 import { CommandFailure } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -18,7 +18,7 @@ interface DashboardOptions extends OutputOptions, ServerOptions {
   readonly ca?: true;
 }
 
-export const addDashboard: AddCommand = (program, around) => {
+export const addDashboard: AddCommand = (program, cli) => {
   const command = program
     .command("dashboard")
     .summary("where the server's page is, and how to log in")
@@ -27,7 +27,7 @@ export const addDashboard: AddCommand = (program, around) => {
     )
     .option("--token", "print this context's operator token, to paste into the page")
     .option("--ca", "print the CA's certificate, to import into a browser")
-    .action((options: DashboardOptions) => dashboard(around, options));
+    .action((options: DashboardOptions) => dashboard(cli, options));
   withServer(withOutput(command));
   examples(
     command,
@@ -37,17 +37,17 @@ export const addDashboard: AddCommand = (program, around) => {
   );
 };
 
-async function dashboard(around: Surroundings, options: DashboardOptions): Promise<void> {
-  const { terminal } = around;
-  const context = contextOf(around, options);
+async function dashboard(cli: CommandContext, options: DashboardOptions): Promise<void> {
+  const { terminal } = cli;
+  const context = contextOf(cli, options);
   const { token, caPem } = context;
   if (options.token === true) {
-    await refuseSession(around, options);
+    await refuseSession(cli, options);
     terminal.out(token);
   }
   if (options.ca === true) terminal.out(caPem.trimEnd());
   if (options.token === true || options.ca === true) return;
-  const url = await clientOf(around, options).dashboard();
+  const url = await clientOf(cli, options).dashboard();
   const caSha256 = caSha256Of(context);
   await print(terminal, options.output, { url, caSha256 }, () => ({
     columns: [],
@@ -62,8 +62,8 @@ async function dashboard(around: Surroundings, options: DashboardOptions): Promi
 }
 
 /** The page rejects the session of a person's CLI, which may change the mesh and must stay out of browsers. */
-async function refuseSession(around: Surroundings, options: DashboardOptions): Promise<void> {
-  const { operator, subjects } = await clientOf(around, options).login();
+async function refuseSession(cli: CommandContext, options: DashboardOptions): Promise<void> {
+  const { operator, subjects } = await clientOf(cli, options).login();
   if (subjects === undefined) return;
   throw new CommandFailure(
     `${operator} logged in at the OpenID provider and has no operator token`,

@@ -1,11 +1,11 @@
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -24,7 +24,7 @@ interface EdgesOptions extends OutputOptions, ServerOptions {
   readonly workloads?: true;
 }
 
-export const addEdges: AddCommand = (program, around) => {
+export const addEdges: AddCommand = (program, cli) => {
   const command = program
     .command("edges")
     .summary("who calls whom, how often, how well, and whether by mTLS")
@@ -34,18 +34,18 @@ export const addEdges: AddCommand = (program, around) => {
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "only edges from or to this namespace (default: all)")
     .option("--workloads", "by workload instead of by service")
-    .action((options: EdgesOptions) => edges(around, options));
+    .action((options: EdgesOptions) => edges(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl edges", "meshctl edges -w 1h --workloads", "meshctl edges -o json");
 };
 
-async function edges(around: Surroundings, options: EdgesOptions): Promise<void> {
+async function edges(cli: CommandContext, options: EdgesOptions): Promise<void> {
   const by = options.workloads === true ? "workload" : "service";
-  const all = await clientOf(around, options).graph(options.window, by);
+  const all = await clientOf(cli, options).graph(options.window, by);
   const graph = ofNamespace(all, options.namespace);
-  if (graph.edges.some(({ health }) => health === "failing")) around.setExitCode(EXIT_FAILED);
-  const paint = await colours(around.terminal.isColour);
-  await print(around.terminal, options.output, graph, () => edgesTable(graph, paint));
+  if (graph.edges.some(({ health }) => health === "failing")) cli.setExitCode(EXIT_FAILED);
+  const paint = await colours(cli.terminal.isColour);
+  await print(cli.terminal, options.output, graph, () => edgesTable(graph, paint));
   if (options.output === "table")
-    for (const line of [...whyRefused(graph), ...notesOf(graph)]) around.terminal.err(line);
+    for (const line of [...whyRefused(graph), ...notesOf(graph)]) cli.terminal.err(line);
 }

@@ -1,20 +1,20 @@
 import { Option } from "commander";
 import { claimFields, readClaim, readHeader } from "../../../agent/api/operator/explain-parts.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import type { ExplainAnswer, ExplainQuestion } from "../../../agent/api/session/explain.ts";
+import type { ExplainQuery, ExplainResponse } from "../../../agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { answerText, decisionText } from "../../output/explain-text.ts";
+import { decisionText, explainResponseText } from "../../output/explain-text.ts";
 import { colours, print } from "../../output/output.ts";
 
 interface ExplainOptions extends OutputOptions, ServerOptions {
@@ -33,7 +33,7 @@ interface ExplainOptions extends OutputOptions, ServerOptions {
   readonly admin?: string;
 }
 
-export const addExplain: AddCommand = (program, around) => {
+export const addExplain: AddCommand = (program, cli) => {
   const command = program
     .command("explain [id]")
     .summary("why a call is refused, and the line that would admit it")
@@ -72,7 +72,7 @@ export const addExplain: AddCommand = (program, around) => {
     .option("--agent", "ask this host's agent, about its own workloads, by what it runs now")
     .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
     .action((id: string | undefined, options: ExplainOptions) =>
-      id === undefined ? explain(around, options) : explainDecision(around, id, options),
+      id === undefined ? explain(cli, options) : explainDecision(cli, id, options),
     );
   withServer(withOutput(command));
   examples(
@@ -84,54 +84,54 @@ export const addExplain: AddCommand = (program, around) => {
   );
 };
 
-async function explain(around: Surroundings, options: ExplainOptions): Promise<void> {
-  const { terminal } = around;
-  const answer = await ask(around, questionOf(options), options);
-  const isDenied = answer.results.some(({ explanation }) => explanation.verdict === "denied");
-  if (isDenied) around.setExitCode(EXIT_FAILED);
+async function explain(cli: CommandContext, options: ExplainOptions): Promise<void> {
+  const { terminal } = cli;
+  const response = await runQuery(cli, queryOf(options), options);
+  const isDenied = response.results.some(({ explanation }) => explanation.verdict === "denied");
+  if (isDenied) cli.setExitCode(EXIT_FAILED);
   if (options.output === "table")
-    terminal.out(await answerText(answer, await colours(terminal.isColour)));
-  else await print(terminal, options.output, answer, NO_TABLE);
+    terminal.out(await explainResponseText(response, await colours(terminal.isColour)));
+  else await print(terminal, options.output, response, NO_TABLE);
 }
 
 async function explainDecision(
-  around: Surroundings,
+  cli: CommandContext,
   id: string,
   options: ExplainOptions,
 ): Promise<void> {
   if (options.from !== undefined || options.to !== undefined)
     throw usage("an id says who called whom: leave --from and --to out");
-  const { terminal } = around;
-  const answer = isLocal(options)
+  const { terminal } = cli;
+  const response = isLocal(options)
     ? await new AdminClient(options.admin).decision(id)
-    : await clientOf(around, options).decision(id);
+    : await clientOf(cli, options).decision(id);
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
-    terminal.out(await decisionText(answer, terminal.nowMs(), paint));
-  } else await print(terminal, options.output, answer, NO_TABLE);
+    terminal.out(await decisionText(response, terminal.nowMs(), paint));
+  } else await print(terminal, options.output, response, NO_TABLE);
 }
 
 const NO_TABLE = () => ({ columns: [], rows: [], empty: "" });
 const isLocal = ({ agent, admin }: ExplainOptions): boolean =>
   agent === true || admin !== undefined;
 
-async function ask(
-  around: Surroundings,
-  question: ExplainQuestion,
+async function runQuery(
+  cli: CommandContext,
+  query: ExplainQuery,
   options: ExplainOptions,
-): Promise<ExplainAnswer> {
-  if (!isLocal(options)) return clientOf(around, options).explain(question);
-  const [{ answerQuestion }, { snapshotDirectory }] = await Promise.all([
+): Promise<ExplainResponse> {
+  if (!isLocal(options)) return clientOf(cli, options).explain(query);
+  const [{ explainQuery: evaluate }, { snapshotDirectory }] = await Promise.all([
     import("../../../agent/policy/explain/query.ts"),
     import("../../../agent/policy/explain/snapshot-directory.ts"),
   ]);
   const snapshot = await new AdminClient(options.admin).snapshot();
-  const answer = answerQuestion(snapshotDirectory(snapshot), question);
-  if (answer.ok) return answer.value;
-  throw new CommandFailure(answer.error.message, answer.error.next);
+  const response = evaluate(snapshotDirectory(snapshot), query);
+  if (response.ok) return response.value;
+  throw new CommandFailure(response.error.message, response.error.next);
 }
 
-function questionOf(options: ExplainOptions): ExplainQuestion {
+function queryOf(options: ExplainOptions): ExplainQuery {
   const { from, to, port, method, path, host, header, claim, address, sni, tcp } = options;
   const headers = [...header, ...claimFields(claim)];
   if (from === undefined || to === undefined)

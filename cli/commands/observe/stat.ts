@@ -1,10 +1,10 @@
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -22,25 +22,25 @@ interface StatOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
 }
 
-export const addStat: AddCommand = (program, around) => {
+export const addStat: AddCommand = (program, cli) => {
   const command = program
     .command("stat")
     .summary("every service: rate, success, latency")
     .description("Shows what arrives at each service in the window, from all callers together.")
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "only of this namespace (default: all)")
-    .action((options: StatOptions) => stat(around, options));
+    .action((options: StatOptions) => stat(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl stat", "meshctl stat -w 15m -n shop", "meshctl stat -o yaml");
 };
 
-async function stat(around: Surroundings, options: StatOptions): Promise<void> {
-  const all = await clientOf(around, options).graph(options.window, "service");
+async function stat(cli: CommandContext, options: StatOptions): Promise<void> {
+  const all = await clientOf(cli, options).graph(options.window, "service");
   const graph = ofNamespace(all, options.namespace);
   const { atMs, windowSeconds, nodes, notes } = graph;
-  const paint = await colours(around.terminal.isColour);
+  const paint = await colours(cli.terminal.isColour);
   const value = { atMs, windowSeconds, nodes, notes };
-  await print(around.terminal, options.output, value, () => statTable(graph, paint));
+  await print(cli.terminal, options.output, value, () => statTable(graph, paint));
   if (options.output === "table")
-    for (const line of [...whyRefused(graph), ...notesOf(graph)]) around.terminal.err(line);
+    for (const line of [...whyRefused(graph), ...notesOf(graph)]) cli.terminal.err(line);
 }

@@ -9,17 +9,17 @@ import { EXIT_FAILED } from "../../base/failure.ts";
 import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import {
   clean,
-  clockWords,
+  clockSkewText,
   print,
   shortDuration,
   type Table,
@@ -31,7 +31,7 @@ interface StatusOptions extends OutputOptions, ServerOptions {
   readonly admin?: string;
 }
 
-export const addStatus: AddCommand = (program, around) => {
+export const addStatus: AddCommand = (program, cli) => {
   const command = program
     .command("status")
     .summary("who is in the mesh and runs what")
@@ -42,30 +42,29 @@ export const addStatus: AddCommand = (program, around) => {
     .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: StatusOptions) =>
       options.agent === true || options.admin !== undefined
-        ? agentStatus(around, options)
-        : meshStatus(around, options),
+        ? agentStatus(cli, options)
+        : meshStatus(cli, options),
     );
   withServer(withOutput(command));
   examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
 };
 
-async function meshStatus(around: Surroundings, options: StatusOptions): Promise<void> {
-  const status = await clientOf(around, options).status();
-  const nowMs = around.terminal.nowMs();
-  if (status.hosts.some((h) => h.isConnected && h.nack !== undefined))
-    around.setExitCode(EXIT_FAILED);
+async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
+  const status = await clientOf(cli, options).status();
+  const nowMs = cli.terminal.nowMs();
+  if (status.hosts.some((h) => h.isConnected && h.nack !== undefined)) cli.setExitCode(EXIT_FAILED);
   for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
     const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
-    around.terminal.err(
+    cli.terminal.err(
       `warning: the certificate of secret ${name} ${until}: \`meshctl secret create ${name} --cert FILE --key FILE\` replaces it`,
     );
   }
-  for (const text of status.groupWarnings ?? []) around.terminal.err(`warning: ${clean(text)}`);
-  const isTroubled = status.hosts.some((host) => troublesOf(host, nowMs).length > 0);
-  await print(around.terminal, options.output, status, () => ({
+  for (const text of status.groupWarnings ?? []) cli.terminal.err(`warning: ${clean(text)}`);
+  const hasWarnings = status.hosts.some((host) => warningsOf(host, nowMs).length > 0);
+  await print(cli.terminal, options.output, status, () => ({
     columns: [
       ...["host", "address", "connected", "agent", "version", "certificate"],
-      ...(isTroubled ? ["trouble"] : []),
+      ...(hasWarnings ? ["trouble"] : []),
     ],
     rows: status.hosts.map((host) => [
       host.name,
@@ -74,15 +73,15 @@ async function meshStatus(around: Surroundings, options: StatusOptions): Promise
       host.agentVersion ?? "-",
       versionOf(host, status),
       host.certificateExpiresAtMs === undefined ? "-" : expiry(host.certificateExpiresAtMs - nowMs),
-      ...(isTroubled ? [troublesOf(host, nowMs).join("; ") || "-"] : []),
+      ...(hasWarnings ? [warningsOf(host, nowMs).join("; ") || "-"] : []),
     ]),
     empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
   }));
-  if (options.output === "table") await printSources(around, status, nowMs);
+  if (options.output === "table") await printSources(cli, status, nowMs);
 }
 
 async function printSources(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   { sources = [], taskWarnings = [] }: MeshStatus,
   nowMs: number,
 ): Promise<void> {
@@ -98,8 +97,9 @@ async function printSources(
   if (rows.length > 0)
     terminal.out(`\n${await tableText({ columns, rows, empty: "" }, terminal.isColour)}`);
   for (const { name, problem, next, notes } of sources) {
-    const trouble = problem === undefined ? [] : [[problem, next ?? []].flat().join("; next: ")];
-    for (const line of [...trouble, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
+    const problemLines =
+      problem === undefined ? [] : [[problem, next ?? []].flat().join("; next: ")];
+    for (const line of [...problemLines, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
   }
   for (const { document, reason } of taskWarnings) terminal.out(clean(`${document}: ${reason}`));
 }
@@ -115,7 +115,7 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
   return [["build", parts.join(", ")]];
 }
 
-function troublesOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: number): string[] {
+function warningsOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: number): string[] {
   const ago = (sinceMs: number): string => `for ${shortDuration(nowMs - sinceMs)}`;
   return [
     ...copies.map(
@@ -127,7 +127,7 @@ function troublesOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: 
       : [
           `keeps changing its address ${ago(restless.sinceMs)}, last seen at ${restless.address}: this one is kept`,
         ]),
-    ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockWords(clockAheadMs)}`]),
+    ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockSkewText(clockAheadMs)}`]),
   ];
 }
 
@@ -135,7 +135,7 @@ const expiry = (leftMs: number): string =>
   leftMs > 0 ? `${shortDuration(leftMs)} left` : "EXPIRED";
 
 function versionOf(host: HostStatus, status: MeshStatus): string {
-  const closed = (host.closed ?? []).map(
+  const closed = (host.failClosed ?? []).map(
     ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
   );
   const version = runningVersion(host, status);
@@ -149,11 +149,11 @@ function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshSta
   return ackedVersion >= version ? String(ackedVersion) : `${ackedVersion}, behind ${version}`;
 }
 
-async function agentStatus(around: Surroundings, options: StatusOptions): Promise<void> {
+async function agentStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
   const status = await new AdminClient(options.admin).status();
-  const { problems, troubles = [] } = status;
-  if (problems.length + troubles.length > 0) around.setExitCode(EXIT_FAILED);
-  await print(around.terminal, options.output, status, () => agentTable(status));
+  const { problems, warnings = [] } = status;
+  if (problems.length + warnings.length > 0) cli.setExitCode(EXIT_FAILED);
+  await print(cli.terminal, options.output, status, () => agentTable(status));
 }
 
 function agentTable(status: AgentStatus): Table {
@@ -191,11 +191,11 @@ function agentTable(status: AgentStatus): Table {
     ...(redirect.missing ?? []).map((one): [string, string] => ["MISSING", one]),
     ...(redirect.conflicts ?? []).map((one): [string, string] => ["PROBLEM", one]),
     ...status.problems.map((problem): [string, string] => ["PROBLEM", problem]),
-    ...(status.closed ?? []).map(({ document, unknown }): [string, string] => [
+    ...(status.failClosed ?? []).map(({ document, unknown }): [string, string] => [
       "CLOSED",
       `${document} refuses more than it says: this agent does not know ${unknown.join(", ")}; upgrade it`,
     ]),
-    ...(status.troubles ?? []).flatMap(({ found, next }): [string, string][] => [
+    ...(status.warnings ?? []).flatMap(({ found, next }): [string, string][] => [
       ["PROBLEM", found],
       ["next", next],
     ]),

@@ -6,11 +6,11 @@ import type { AccessRecord } from "../../../agent/base/format/logged-call.ts";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOf,
   examples,
   type ServerOptions,
-  type Surroundings,
   withServer,
 } from "../../client/command-context.ts";
 import { WatchRounds } from "../../client/watch-rounds.ts";
@@ -36,7 +36,7 @@ interface WatchOptions extends ServerOptions {
 const POLL_MS = 500;
 const NEEDS = "Needs the role tap:NAMESPACE or admin, and leaves a record in the audit.";
 
-export const addTap: AddCommand = (program, around) => {
+export const addTap: AddCommand = (program, cli) => {
   const command = program
     .command("tap")
     .summary("show a service's calls live, from all hosts")
@@ -44,7 +44,7 @@ export const addTap: AddCommand = (program, around) => {
       `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It needs no access log. ${NEEDS}`,
     )
     .action((target: string, options: WatchOptions) =>
-      watch(around, "tap", target, { ...options, follow: true }),
+      watch(cli, "tap", target, { ...options, follow: true }),
     );
   examples(
     withFilters(command),
@@ -54,7 +54,7 @@ export const addTap: AddCommand = (program, around) => {
   );
 };
 
-export const addLogs: AddCommand = (program, around) => {
+export const addLogs: AddCommand = (program, cli) => {
   const command = program
     .command("logs")
     .summary("show a service's access log, from all hosts")
@@ -68,7 +68,7 @@ export const addLogs: AddCommand = (program, around) => {
       whole(0, TAIL_MAX),
       20,
     )
-    .action((target: string, options: WatchOptions) => watch(around, "logs", target, options));
+    .action((target: string, options: WatchOptions) => watch(cli, "logs", target, options));
   examples(
     withFilters(command),
     "meshctl logs reviews",
@@ -130,15 +130,15 @@ function statuses(text: string, before: readonly string[] = []): string[] {
 }
 
 async function watch(
-  around: Surroundings,
+  cli: CommandContext,
   kind: WatchKind,
   target: string,
   options: WatchOptions,
 ): Promise<void> {
-  const { terminal } = around;
+  const { terminal } = cli;
   const { rate, tail = 0, from, method } = options;
   const rounds = new WatchRounds(
-    contextOf(around, options),
+    contextOf(cli, options),
     {
       ...{ kind, target, rate, tail, from, method },
       side: options.callers ? "callers" : options.outbound && "outbound",
@@ -149,28 +149,28 @@ async function watch(
     },
     () => terminal.nowMs(),
   );
-  const started = await rounds.start(clientOf(around, options));
+  const started = await rounds.start(clientOf(cli, options));
   for (const warning of started.warnings ?? []) terminal.err(clean(`warning: ${warning}`));
   const calls = { inbound: "calls to", outbound: "calls from", callers: "callers' calls to" };
   terminal.err(clean(`${calls[started.side]} ${started.target}; each appears when it ends`));
-  await print(around, rounds, options);
+  await print(cli, rounds, options);
 }
 
 async function print(
-  around: Surroundings,
+  cli: CommandContext,
   rounds: WatchRounds,
   options: WatchOptions,
 ): Promise<void> {
-  const { terminal } = around;
+  const { terminal } = cli;
   const lineOf = options.output === "json" ? jsonText : textOf;
   const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);
   for (let left = options.count ?? Number.POSITIVE_INFINITY; ; await terminal.sleep(POLL_MS)) {
     const round = await rounds.next();
     for (const note of round.notes) terminal.err(clean(note));
-    const shown = round.calls.slice(0, left);
-    for (const call of shown) terminal.out(lineOf(call));
-    left -= shown.length;
-    if (!options.follow && !round.isWhole) around.setExitCode(EXIT_FAILED);
+    const batch = round.calls.slice(0, left);
+    for (const call of batch) terminal.out(lineOf(call));
+    left -= batch.length;
+    if (!options.follow && !round.isComplete) cli.setExitCode(EXIT_FAILED);
     if (!options.follow || left === 0 || terminal.isOutClosed || terminal.nowMs() >= untilMs)
       return;
   }

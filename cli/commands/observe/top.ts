@@ -3,11 +3,11 @@
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -23,7 +23,7 @@ interface TopOptions extends OutputOptions, ServerOptions {
 
 const HOME_AND_CLEAR = "\x1b[H\x1b[J";
 
-export const addTop: AddCommand = (program, around) => {
+export const addTop: AddCommand = (program, cli) => {
   const command = program
     .command("top")
     .summary("the busiest and the failing edges, live")
@@ -34,7 +34,7 @@ export const addTop: AddCommand = (program, around) => {
     .option("-n, --namespace <name>", "only edges from or to this namespace (default: all)")
     .option("--every <seconds>", "time between two rounds, from 1", positive, 2)
     .option("--rounds <count>", "end after so many (default: never)", positive)
-    .action((options: TopOptions) => top(around, options));
+    .action((options: TopOptions) => top(cli, options));
   withServer(withOutput(command));
   examples(
     command,
@@ -51,9 +51,9 @@ function positive(text: string): number {
   return value;
 }
 
-async function top(around: Surroundings, options: TopOptions): Promise<void> {
-  const { terminal } = around;
-  const client = clientOf(around, options);
+async function top(cli: CommandContext, options: TopOptions): Promise<void> {
+  const { terminal } = cli;
+  const client = clientOf(cli, options);
   const paint = await colours(terminal.isColour);
   for (let round = 1; ; round++) {
     const all = await client.graph(options.window, "service");

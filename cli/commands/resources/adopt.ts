@@ -7,18 +7,18 @@ import type { WatchOptions } from "../../adopt/watch.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
 import { STATE_DIR } from "../../options/agent-options.ts";
 import { print } from "../../output/output.ts";
 
-interface Given extends WatchOptions, ServerOptions, FileOptions {
+interface AdoptOptions extends WatchOptions, ServerOptions, FileOptions {
   readonly confirmWithin: number;
   readonly watch?: number;
   readonly ignoreTraffic?: true;
@@ -48,7 +48,7 @@ type Mode = keyof typeof MODES;
 
 const WATCH_MS = 10_000;
 
-export const addAdopt: AddCommand = (program, around) => {
+export const addAdopt: AddCommand = (program, cli) => {
   const command = program
     .command("adopt")
     .summary("observe hosts, propose their resources, and apply them step by step")
@@ -88,9 +88,9 @@ export const addAdopt: AddCommand = (program, around) => {
     .option("--confirm", "keep the pending step now, whatever its checks find")
     .option("--undo", "undo the pending step now")
     .option("--status", "show each host's latest step")
-    .action((files: readonly string[], given: Given) => {
+    .action((files: readonly string[], given: AdoptOptions) => {
       const named = Object.keys(given).filter((key) => command.getOptionValueSource(key) === "cli");
-      return adopt(around, modeOf(named, files), files, given);
+      return adopt(cli, modeOf(named, files), files, given);
     });
   examples(
     command,
@@ -130,23 +130,23 @@ function modeOf(named: readonly string[], files: readonly string[]): Mode | unde
 }
 
 async function adopt(
-  around: Surroundings,
+  cli: CommandContext,
   mode: Mode | undefined,
   files: readonly string[],
-  given: Given,
+  given: AdoptOptions,
 ): Promise<void> {
-  const { terminal } = around;
+  const { terminal } = cli;
   if (mode === "observe" || files.length > 0) {
     const { watch } = await import("../../adopt/watch.ts");
-    const seen = files.length > 0 ? await read(files) : [await watch(around, given)];
+    const seen = files.length > 0 ? await read(files) : [await watch(cli, given)];
     const [{ propose }, { writeProposal }] = await Promise.all([
       import("../../../agent/policy/adopt/proposal.ts"),
       import("../../../agent/policy/adopt/write.ts"),
     ]);
     return terminal.out(writeProposal(propose(seen), seen));
   }
-  if (mode === "apply") return await apply(around, given);
-  const client = clientOf(around, given);
+  if (mode === "apply") return await apply(cli, given);
+  const client = clientOf(cli, given);
   if (mode === "confirm" || mode === "undo")
     return await (await import("../../adopt/apply.ts")).decideStep(client, terminal, mode);
   if (mode === "status") {
@@ -169,7 +169,7 @@ async function adopt(
   terminal.out(yaml);
 }
 
-async function apply(around: Surroundings, given: Given): Promise<void> {
+async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
   const { confirmWithin: withinMs, watch: watchMs = Math.min(WATCH_MS, Math.floor(withinMs / 2)) } =
     given;
   if (withinMs < STEP_WITHIN_MIN_MS || withinMs > STEP_WITHIN_MAX_MS)
@@ -179,7 +179,7 @@ async function apply(around: Surroundings, given: Given): Promise<void> {
   if (given.shareAccounts !== undefined && (given.yes !== true || given.filename.length > 0))
     throw usage("--share-accounts has no effect without --yes, or with -f", "leave it out");
   const { applySteps } = await import("../../adopt/apply.ts");
-  await applySteps(clientOf(around, given), around.terminal, {
+  await applySteps(clientOf(cli, given), cli.terminal, {
     ...{ files: given.filename, withinMs, watchMs, ignoresTraffic: given.ignoreTraffic === true },
     ...{ isDryRun: given.dryRun === true, isApproved: given.yes === true },
     sharedAccounts: given.shareAccounts?.split(",") ?? [],

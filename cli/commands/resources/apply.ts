@@ -4,12 +4,12 @@ import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withOutput,
   withServer,
@@ -17,7 +17,7 @@ import {
 import { Refusal, type ServerClient } from "../../client/server-client.ts";
 import { waitForAgents } from "../../client/wait-for-agents.ts";
 import { print } from "../../output/output.ts";
-import { readValidFiles, tellProblems } from "../resource-files.ts";
+import { printProblems, readValidFiles } from "../resource-files.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
@@ -29,14 +29,14 @@ export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly wait?: number | true;
 }
 
-export const addApply: AddCommand = (program, around) => {
+export const addApply: AddCommand = (program, cli) => {
   const command = program
     .command("apply")
     .summary("create or change resources")
     .description(
       "Creates or changes resources from files, all of them or none. What is wrong is told with file and line before anything is sent.",
     )
-    .action((options: ApplyOptions) => apply(around, options));
+    .action((options: ApplyOptions) => apply(cli, options));
   withServer(withOutput(withFiles(withChangeOptions(command))));
   examples(
     command,
@@ -68,22 +68,22 @@ function parseWait(text: string): number {
   return parsed.value;
 }
 
-async function apply(around: Surroundings, options: ApplyOptions): Promise<void> {
-  const { terminal } = around;
+async function apply(cli: CommandContext, options: ApplyOptions): Promise<void> {
+  const { terminal } = cli;
   const { resources, locate } = await readValidFiles(options.filename, terminal);
-  const client = clientOf(around, options);
+  const client = clientOf(cli, options);
   const isDryRun = options.dryRun === true;
   const isForced = options.force === true;
   const applied = await client.apply(resources, { isDryRun, isForced }).catch((error: unknown) => {
     throw error instanceof Refusal ? error.located(locate) : error;
   });
-  await tellProblems(applied.warnings.map(locate), terminal);
-  await showApplied(around, client, applied, options);
+  await printProblems(applied.warnings.map(locate), terminal);
+  await showApplied(cli, client, applied, options);
 }
 
 /** Prints the results, and waits for the agents if `--wait` is given. */
 export async function showApplied(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   client: ServerClient,
   applied: ApplyResponse,
   options: ChangeOptions,
@@ -92,7 +92,7 @@ export async function showApplied(
   await print(terminal, options.output, applied, () => tableOf(applied, isDryRun));
   if (isDryRun || options.wait === undefined) return;
   const timeoutMs = options.wait === true ? DEFAULT_WAIT_MS : options.wait;
-  const { agents, tookMs, away } = await waitForAgents(
+  const { agents, tookMs, disconnected } = await waitForAgents(
     client,
     applied.version,
     timeoutMs,
@@ -101,8 +101,8 @@ export async function showApplied(
   terminal.err(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
   );
-  if (away.length > 0)
-    terminal.err(`not connected, they get it when they are back: ${away.join(", ")}`);
+  if (disconnected.length > 0)
+    terminal.err(`not connected, they get it when they are back: ${disconnected.join(", ")}`);
 }
 
 const tableOf = ({ results }: ApplyResponse, isDryRun: boolean) => ({

@@ -4,11 +4,11 @@ import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
@@ -23,7 +23,7 @@ interface DeleteOptions extends FileOptions, ServerOptions {
 }
 type Target = Omit<ResourceDocument, "spec">;
 
-export const addDelete: AddCommand = (program, around) => {
+export const addDelete: AddCommand = (program, cli) => {
   const command = program
     .command("delete")
     .summary("remove resources")
@@ -34,34 +34,34 @@ export const addDelete: AddCommand = (program, around) => {
     .option("--ignore-not-found", "what is not there is as good as removed")
     .option("--force", "remove it although a writer's resource would then exceed its role")
     .action((kind: string | undefined, name: string | undefined, options: DeleteOptions) =>
-      remove(around, kind, name, options),
+      remove(cli, kind, name, options),
     );
   withServer(withFiles(command));
   examples(command, "meshctl delete vs reviews", "meshctl delete -f canary.yaml");
 };
 
 async function remove(
-  around: Surroundings,
+  cli: CommandContext,
   kind: string | undefined,
   name: string | undefined,
   options: DeleteOptions,
 ): Promise<void> {
-  const targets = await targetsOf(around, kind, name, options);
-  const client = clientOf(around, options);
+  const targets = await targetsOf(cli, kind, name, options);
+  const client = clientOf(cli, options);
   for (const target of targets) {
     try {
       await client.delete(target, options.force === true);
-      around.terminal.out(`${titleOf(target)} deleted`);
+      cli.terminal.out(`${titleOf(target)} deleted`);
     } catch (error) {
       const isGone = error instanceof Refusal && error.code === "not_found";
       if (!isGone || options.ignoreNotFound !== true) throw error;
-      around.terminal.out(`${titleOf(target)} was not there`);
+      cli.terminal.out(`${titleOf(target)} was not there`);
     }
   }
 }
 
 async function targetsOf(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   first: string | undefined,
   second: string | undefined,
   options: DeleteOptions,

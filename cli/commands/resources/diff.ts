@@ -4,11 +4,11 @@ import { lineDiff } from "../../../agent/base/line-diff.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
@@ -17,22 +17,22 @@ import { readValidFiles } from "../resource-files.ts";
 
 type DiffOptions = FileOptions & ServerOptions;
 
-export const addDiff: AddCommand = (program, around) => {
+export const addDiff: AddCommand = (program, cli) => {
   const command = program
     .command("diff")
     .summary("what apply would change")
     .description(
       "Shows how resources in files differ from those the server holds. Exit code 0: not at all; 1: they differ (or it failed).",
     )
-    .action((options: DiffOptions) => diff(around, options));
+    .action((options: DiffOptions) => diff(cli, options));
   withServer(withFiles(command));
   examples(command, "meshctl diff -f mesh/", "meshctl diff -f canary.yaml && echo up to date");
 };
 
-async function diff(around: Surroundings, options: DiffOptions): Promise<void> {
-  const { terminal } = around;
+async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
+  const { terminal } = cli;
   const { resources: wanted } = await readValidFiles(options.filename, terminal);
-  const { resources } = await clientOf(around, options).list({});
+  const { resources } = await clientOf(cli, options).list({});
   const stored = new Map(resources.map((doc) => [refOf(doc), undated(doc)]));
   const { red, green, bold } = await colours(terminal.isColour);
   const paint = (line: string): string =>
@@ -40,7 +40,7 @@ async function diff(around: Surroundings, options: DiffOptions): Promise<void> {
   for (const doc of wanted) {
     const before = stored.get(refOf(doc));
     if (before !== undefined && canonicalJson(before) === canonicalJson(doc)) continue;
-    around.setExitCode(EXIT_FAILED);
+    cli.setExitCode(EXIT_FAILED);
     terminal.out(bold(`${titleOf(doc)}${before === undefined ? " (new)" : ""}`));
     const lines = lineDiff(before === undefined ? "" : await sorted(before), await sorted(doc));
     for (const line of lines) terminal.out(paint(line));

@@ -4,11 +4,11 @@ import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -20,7 +20,7 @@ interface GetOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
 }
 
-export const addGet: AddCommand = (program, around) => {
+export const addGet: AddCommand = (program, cli) => {
   const command = program
     .command("get")
     .summary("show resources as they are stored")
@@ -41,7 +41,7 @@ export const addGet: AddCommand = (program, around) => {
     .argument("[name]", "only the one of that name")
     .option("-n, --namespace <name>", "only of this namespace (default: all)")
     .action((kind: string, name: string | undefined, options: GetOptions) =>
-      get(around, kind, name, options),
+      get(cli, kind, name, options),
     );
   withServer(withOutput(command));
   examples(
@@ -53,13 +53,13 @@ export const addGet: AddCommand = (program, around) => {
 };
 
 async function get(
-  around: Surroundings,
+  cli: CommandContext,
   first: string,
   second: string | undefined,
   options: GetOptions,
 ): Promise<void> {
   const { only, ...filter } = filterOf(first, second, options);
-  const { resources: found } = await clientOf(around, options).list(filter);
+  const { resources: found } = await clientOf(cli, options).list(filter);
   const resources = found.filter((doc) => only === undefined || kindOf(doc) === only);
   const { name } = filter;
   if (name !== undefined && resources.length === 0)
@@ -70,14 +70,14 @@ async function get(
   // One by name is printed as itself; several in a form that `apply` takes back.
   if (options.output === "yaml") {
     const texts = await Promise.all(resources.map((doc) => yamlText(doc)));
-    if (texts.length > 0) around.terminal.out(texts.join("---\n").trimEnd());
+    if (texts.length > 0) cli.terminal.out(texts.join("---\n").trimEnd());
     return;
   }
   const value =
     name !== undefined && resources.length === 1
       ? resources[0]
       : { apiVersion: "v1", kind: "List", items: resources };
-  await print(around.terminal, options.output, value, () => tableOf(resources));
+  await print(cli.terminal, options.output, value, () => tableOf(resources));
 }
 
 function filterOf(

@@ -2,11 +2,11 @@ import { Option } from "commander";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
@@ -15,7 +15,7 @@ import { changesTraffic, inOrder } from "../../import/consul/losses.ts";
 import type { ImportOptions } from "../../import/draft.ts";
 import { jsonText } from "../../output/output.ts";
 
-interface Given extends FileOptions, ServerOptions, Omit<ImportOptions, "renames"> {
+interface CommandOptions extends FileOptions, ServerOptions, Omit<ImportOptions, "renames"> {
   readonly defaultPolicy?: Verdict;
   readonly datacenter?: string;
   readonly rename?: readonly (readonly [string, string])[];
@@ -26,7 +26,7 @@ interface Given extends FileOptions, ServerOptions, Omit<ImportOptions, "renames
 
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
-export const addImport: AddCommand = (program, around) => {
+export const addImport: AddCommand = (program, cli) => {
   const parent = program.command("import").description("translate another mesh's configuration");
   const command = parent
     .command("consul")
@@ -55,7 +55,7 @@ export const addImport: AddCommand = (program, around) => {
         .choices(["yaml", "json"])
         .default("yaml"),
     )
-    .action((given: Given) => importConsul(around, given));
+    .action((given: CommandOptions) => importConsul(cli, given));
   withServer(withFiles(command));
   examples(parent, "meshctl import consul > from-consul.yaml");
   examples(
@@ -71,24 +71,27 @@ function namespaceOf(text: string): string {
   return text;
 }
 
-function renameOf(text: string, before: Given["rename"] = []): NonNullable<Given["rename"]> {
+function renameOf(
+  text: string,
+  before: CommandOptions["rename"] = [],
+): NonNullable<CommandOptions["rename"]> {
   const [, old, name = ""] = /^(.+)=([^=]*)$/.exec(text) ?? [];
   if (old === undefined || !LABEL.test(name))
     throw usage("--rename must be OLD=NEW, where NEW is a DNS label in lower case");
   return [...before, [old, name]];
 }
 
-async function importConsul(around: Surroundings, given: Given): Promise<void> {
-  const { terminal } = around;
-  const input = await readInput(around, given);
+async function importConsul(cli: CommandContext, given: CommandOptions): Promise<void> {
+  const { terminal } = cli;
+  const input = await readInput(cli, given);
   const [{ translate }, { compareMesh }, { lossLines, yamlOf }] = await Promise.all([
     import("../../import/translate.ts"),
     import("../../import/compare-mesh.ts"),
     import("../../import/write.ts"),
   ]);
   const translated = translate(input, { ...given, renames: new Map(given.rename) });
-  const held = given.server && (await clientOf(around, given).list({})).resources;
-  const compared = held === undefined ? [] : compareMesh(translated, held, given.namespace);
+  const stored = given.server && (await clientOf(cli, given).list({})).resources;
+  const compared = stored === undefined ? [] : compareMesh(translated, stored, given.namespace);
   const losses = inOrder([...translated.losses, ...compared]);
   const { resources, services } = translated;
   terminal.out(
@@ -103,10 +106,13 @@ async function importConsul(around: Surroundings, given: Given): Promise<void> {
   );
   if (serious === 0 || given.acceptLosses) return;
   terminal.err("review the losses before you apply the result; --accept-losses exits with 0");
-  around.setExitCode(EXIT_FAILED);
+  cli.setExitCode(EXIT_FAILED);
 }
 
-async function readInput({ terminal }: Surroundings, given: Given): Promise<ConsulInput> {
+async function readInput(
+  { terminal }: CommandContext,
+  given: CommandOptions,
+): Promise<ConsulInput> {
   const { env } = terminal;
   const { filename, datacenter, defaultPolicy: defaultVerdict } = given;
   if (filename.length === 0) {

@@ -8,11 +8,11 @@ import { versionText } from "../../../agent/api/summary.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -28,7 +28,7 @@ const VERBS: Readonly<Record<RolloutAction, string>> = {
   abort: "give all requests back to the old version",
 };
 
-export const addRollout: AddCommand = (program, around) => {
+export const addRollout: AddCommand = (program, cli) => {
   const rollout = program
     .command("rollout")
     .description("Requests that go over from one version of a service to the next.");
@@ -37,7 +37,7 @@ export const addRollout: AddCommand = (program, around) => {
     .summary("how each rollout stands, and how both versions do")
     .argument("[name]", "only this one")
     .option("-n, --namespace <name>", "only this namespace (default: all)")
-    .action((name: string | undefined, options: RolloutOptions) => show(around, name, options));
+    .action((name: string | undefined, options: RolloutOptions) => show(cli, name, options));
   withServer(withOutput(status));
   examples(status, "meshctl rollout status", "meshctl rollout status reviews -o json");
   for (const action of ["pause", "promote", "abort"] as const) {
@@ -46,30 +46,30 @@ export const addRollout: AddCommand = (program, around) => {
       .summary(VERBS[action])
       .argument("<name>", "of the Rollout")
       .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
-      .action((name: string, options: RolloutOptions) => steer(around, name, action, options));
+      .action((name: string, options: RolloutOptions) => steer(cli, name, action, options));
     withServer(withOutput(command));
     examples(command, `meshctl rollout ${action} reviews`);
   }
 };
 
 async function show(
-  around: Surroundings,
+  cli: CommandContext,
   name: string | undefined,
   options: RolloutOptions,
 ): Promise<void> {
-  const { rollouts } = await clientOf(around, options).rollouts();
-  const shown = rollouts.filter((one) => {
+  const { rollouts } = await clientOf(cli, options).rollouts();
+  const selected = rollouts.filter((one) => {
     const [namespace, own] = one.name.split("/");
     return (options.namespace ?? namespace) === namespace && (name ?? own) === own;
   });
-  if (name !== undefined && shown.length === 0) {
+  if (name !== undefined && selected.length === 0) {
     const known = rollouts.map((one) => one.name).join(", ");
     throw new CommandFailure(`there is no Rollout ${name}; there are ${known || "none"}`);
   }
   const nowMs = Date.now();
-  await print(around.terminal, options.output, shown, () => ({
+  await print(cli.terminal, options.output, selected, () => ({
     columns: ["rollout", "phase", "new gets", "for", "old version", "new version", "why"],
-    rows: shown.map((one) => [
+    rows: selected.map((one) => [
       one.name,
       one.phase,
       `${one.weight} %`,
@@ -91,14 +91,14 @@ const figuresText = ({ requests, successRatio = 1, p95Ms = 0 }: VersionFigures):
     : `${requests} requests, ${Math.floor(successRatio * 10_000) / 100} % good, p95 ${p95Ms} ms`;
 
 async function steer(
-  around: Surroundings,
+  cli: CommandContext,
   name: string,
   action: RolloutAction,
   { namespace = DEFAULT_NAMESPACE, ...options }: RolloutOptions,
 ): Promise<void> {
-  const client = clientOf(around, options);
+  const client = clientOf(cli, options);
   const status = await client.steerRollout(namespace, name, { action });
-  await print(around.terminal, options.output, status, () => ({
+  await print(cli.terminal, options.output, status, () => ({
     columns: [],
     rows: [],
     empty: `${namespace}/${name} is ${status.phase}: ${status.reason}`,

@@ -7,11 +7,11 @@ import {
 import { CommandFailure } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -27,10 +27,10 @@ interface OrderOptions extends OutputOptions, ServerOptions {
   readonly agreeToTerms?: true;
 }
 
-const LOOK_MS = 500;
+const POLL_INTERVAL_MS = 500;
 const WAIT_MAX_MS = 120_000;
 
-export const addOrder: AddCommand = (secret, around) => {
+export const addOrder: AddCommand = (secret, cli) => {
   const command = secret
     .command("order")
     .summary("let the config server get a certificate by ACME, and renew it")
@@ -47,7 +47,7 @@ export const addOrder: AddCommand = (secret, around) => {
     .option("--email <address>", "where the authority may write to")
     .option("--acme-server <url>", `directory of another authority (default: ${LETS_ENCRYPT})`)
     .option("--acme-ca <file>", "PEM roots of that URL, where browsers do not know them")
-    .action((name: string, options: OrderOptions) => order(around, name, options));
+    .action((name: string, options: OrderOptions) => order(cli, name, options));
   withServer(withOutput(command));
   examples(
     command,
@@ -56,18 +56,18 @@ export const addOrder: AddCommand = (secret, around) => {
   );
 };
 
-async function order(around: Surroundings, name: string, options: OrderOptions): Promise<void> {
-  const { terminal } = around;
+async function order(cli: CommandContext, name: string, options: OrderOptions): Promise<void> {
+  const { terminal } = cli;
   const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
   const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
   const request: OrderRequest = {
     ...{ hosts, email, directory, roots },
     agreesToTerms: agreeToTerms === true,
   };
-  const client = clientOf(around, options);
+  const client = clientOf(cli, options);
   const { credential: before, warnings } = await client.orderCredential(name, request);
   for (const warning of warnings) terminal.err(`warning: ${warning}`);
-  const got = await untilThere(around, client, before);
+  const got = await awaitCertificate(cli, client, before);
   await print(terminal, options.output, got, () => ({
     columns: [],
     rows: [],
@@ -76,8 +76,8 @@ async function order(around: Surroundings, name: string, options: OrderOptions):
 }
 
 /** The server tries again by itself, also when nobody waits. */
-async function untilThere(
-  { terminal }: Surroundings,
+async function awaitCertificate(
+  { terminal }: CommandContext,
   client: ServerClient,
   before: CredentialView,
 ): Promise<CredentialView> {
@@ -94,7 +94,7 @@ async function untilThere(
         "does each name lead to hosts that serve the Gateway, and is port 80 open there? The server tries again by itself: `meshctl secret list`",
       );
     if (now.certificate !== undefined && now.order.isDue !== true) return now;
-    await terminal.sleep(LOOK_MS);
+    await terminal.sleep(POLL_INTERVAL_MS);
   }
   throw new CommandFailure(
     `secret ${name} has no certificate yet`,

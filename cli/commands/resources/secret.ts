@@ -3,11 +3,11 @@ import { CREDENTIAL_NAME } from "../../../agent/api/session/credentials.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
@@ -22,18 +22,18 @@ interface CreateOptions extends OutputOptions, ServerOptions {
   readonly filename?: string;
 }
 
-export const addSecret: AddCommand = (program, around) => {
+export const addSecret: AddCommand = (program, cli) => {
   const secret = program
     .command("secret")
     .description(
       "Certificates of gateways, kept by the config server for the hosts that need them.",
     );
-  addCreate(secret, around);
-  addOrder(secret, around);
+  addCreate(secret, cli);
+  addOrder(secret, cli);
   const list = secret
     .command("list")
     .summary("show names, dates and the hosts that have them; never a key")
-    .action((options: OutputOptions & ServerOptions) => listSecrets(around, options));
+    .action((options: OutputOptions & ServerOptions) => listSecrets(cli, options));
   withServer(withOutput(list));
   examples(list, "meshctl secret list");
   const remove = secret
@@ -41,14 +41,14 @@ export const addSecret: AddCommand = (program, around) => {
     .summary("forget one, here and on the hosts that have it")
     .argument("<name>")
     .action(async (name: string, options: ServerOptions) => {
-      await clientOf(around, options).deleteCredential(name);
-      around.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
+      await clientOf(cli, options).deleteCredential(name);
+      cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
   withServer(remove);
   examples(remove, "meshctl secret delete shop");
 };
 
-const addCreate: AddCommand = (secret, around) => {
+const addCreate: AddCommand = (secret, cli) => {
   const command = secret
     .command("create")
     .summary("give the config server a certificate and its key, or replace them")
@@ -60,7 +60,7 @@ const addCreate: AddCommand = (secret, around) => {
     .option("--key <file>", "its key, PEM without a passphrase")
     .option("--ca <file>", "authorities whose clients are believed, PEM: for mode MUTUAL")
     .option("-f, --filename <file>", "Kubernetes Secrets instead, YAML; - for standard input")
-    .action((name: string | undefined, options: CreateOptions) => create(around, name, options));
+    .action((name: string | undefined, options: CreateOptions) => create(cli, name, options));
   withServer(withOutput(command));
   examples(
     command,
@@ -70,13 +70,13 @@ const addCreate: AddCommand = (secret, around) => {
 };
 
 async function create(
-  around: Surroundings,
+  cli: CommandContext,
   name: string | undefined,
   options: CreateOptions,
 ): Promise<void> {
-  const { terminal } = around;
-  const given = await readGiven(around, name, options);
-  const client = clientOf(around, options);
+  const { terminal } = cli;
+  const given = await readGiven(cli, name, options);
+  const client = clientOf(cli, options);
   for (const { name: called, ...parts } of given) {
     if (!CREDENTIAL_NAME.test(called))
       throw usage(`${JSON.stringify(called)} is no name for a secret`, "use a-z, 0-9, - and .");
@@ -85,18 +85,18 @@ async function create(
     await print(terminal, options.output, credential, () => ({
       columns: [],
       rows: [],
-      empty: `secret ${called} is ${isNew ? "created" : "replaced"}${placesOf(credential)}`,
+      empty: `secret ${called} is ${isNew ? "created" : "replaced"}${hostsText(credential)}`,
     }));
   }
 }
 
-const placesOf = ({ name, hosts }: CredentialView): string =>
+const hostsText = ({ name, hosts }: CredentialView): string =>
   hosts.length === 0
     ? `; no host needs it yet: a Gateway names it by \`credentialName: ${name}\``
     : `, for ${hosts.join(", ")}`;
 
 async function readGiven(
-  { terminal }: Surroundings,
+  { terminal }: CommandContext,
   name: string | undefined,
   { filename, cert, key, ca }: CreateOptions,
 ): Promise<readonly NamedCredential[]> {
@@ -119,10 +119,10 @@ async function readGiven(
   return [{ name, certificate, key: keyText, authorities: await read(ca) }];
 }
 
-async function listSecrets(around: Surroundings, options: OutputOptions & ServerOptions) {
-  const { credentials } = await clientOf(around, options).credentials();
-  const nowMs = around.terminal.nowMs();
-  await print(around.terminal, options.output, credentials, () => ({
+async function listSecrets(cli: CommandContext, options: OutputOptions & ServerOptions) {
+  const { credentials } = await clientOf(cli, options).credentials();
+  const nowMs = cli.terminal.nowMs();
+  await print(cli.terminal, options.output, credentials, () => ({
     columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
     rows: credentials.map(({ name, certificate, order, hosts, changedBy }) => [
       name,
@@ -136,7 +136,7 @@ async function listSecrets(around: Surroundings, options: OutputOptions & Server
   }));
   for (const { name, order } of credentials)
     if (order?.problem !== undefined)
-      around.terminal.err(
+      cli.terminal.err(
         `warning: ${name}: no certificate by ACME: ${order.problem}; next try in ${shortDuration((order.nextMs ?? nowMs) - nowMs)}`,
       );
 }

@@ -7,10 +7,10 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
-import { tellProblems } from "../resource-files.ts";
+import { printProblems } from "../resource-files.ts";
 import { type ChangeOptions, showApplied, withChangeOptions } from "./apply.ts";
 
-export const addUndo: AddCommand = (program, around) => {
+export const addUndo: AddCommand = (program, cli) => {
   const command = program
     .command("undo")
     .summary("restore the resources that one change created, changed or deleted")
@@ -21,10 +21,10 @@ export const addUndo: AddCommand = (program, around) => {
     .action(async (id: string, options: ChangeOptions) => {
       if (!CHANGE_ID.test(id))
         throw usage(`${JSON.stringify(id)} is no version`, "`meshctl audit` lists the versions");
-      const client = clientOf(around, options);
+      const client = clientOf(cli, options);
       const undone = await client.undo(id, { isDryRun: options.dryRun, isForced: options.force });
-      await tellProblems(undone.warnings, around.terminal);
-      await showApplied(around, client, undone, options);
+      await printProblems(undone.warnings, cli.terminal);
+      await showApplied(cli, client, undone, options);
     });
   withServer(withOutput(withChangeOptions(command)));
   examples(command, "meshctl undo 42 --dry-run", "meshctl undo 42 --wait");

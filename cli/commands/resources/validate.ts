@@ -2,24 +2,24 @@ import type { Problem } from "../../../agent/base/result.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   examples,
   type FileOptions,
   type OutputOptions,
   type ServerOptions,
-  type Surroundings,
   withFiles,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import { print } from "../../output/output.ts";
-import { readFiles, tellProblems } from "../resource-files.ts";
+import { printProblems, readFiles } from "../resource-files.ts";
 
 interface ValidateOptions extends FileOptions, OutputOptions, ServerOptions {
   readonly server?: true;
 }
 
-export const addValidate: AddCommand = (program, around) => {
+export const addValidate: AddCommand = (program, cli) => {
   const command = program
     .command("validate")
     .summary("check files")
@@ -27,19 +27,19 @@ export const addValidate: AddCommand = (program, around) => {
       "Checks resources in files without a server, every problem at once; with --server it is also compiled against what the server holds, as the agents would.",
     )
     .option("--server", "ask the config server too")
-    .action((options: ValidateOptions) => validate(around, options));
+    .action((options: ValidateOptions) => validate(cli, options));
   withServer(withOutput(withFiles(command)));
   examples(command, "meshctl validate -f mesh/", "meshctl validate -f canary.yaml --server");
 };
 
-async function validate(around: Surroundings, options: ValidateOptions): Promise<void> {
-  const { terminal } = around;
+async function validate(cli: CommandContext, options: ValidateOptions): Promise<void> {
+  const { terminal } = cli;
   const { resources, problems: local, locate } = await readFiles(options.filename, terminal);
   const problems: Problem[] = [...local];
   if (options.server === true && !hasErrors(problems))
-    problems.push(...(await clientOf(around, options).validate(resources)).problems.map(locate));
-  if (hasErrors(problems)) around.setExitCode(EXIT_FAILED);
-  if (options.output === "table") await tellProblems(problems, terminal);
+    problems.push(...(await clientOf(cli, options).validate(resources)).problems.map(locate));
+  if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
+  if (options.output === "table") await printProblems(problems, terminal);
   const isValid = !hasErrors(problems);
   await print(terminal, options.output, { isValid, problems }, () => ({
     columns: [],

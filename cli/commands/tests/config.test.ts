@@ -3,8 +3,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { AgentStatus, LookedUpName } from "../../../agent/api/session/admin.ts";
-import { answerAdmin } from "../../../agent/control/admin/routes.ts";
+import type { AgentStatus, DnsNameStatus } from "../../../agent/api/session/admin.ts";
+import { handleAdminRequest } from "../../../agent/control/admin/routes.ts";
 import { listenLocally } from "../../../agent/os/tcp/listening-socket.ts";
 import { type LocalServer, serveLocally } from "../../../agent/os/tcp/local-http.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
@@ -34,7 +34,7 @@ const status: AgentStatus = {
 };
 let snapshot: Snapshot | undefined;
 let problems: string[] = [];
-let names: LookedUpName[] = [];
+let names: DnsNameStatus[] = [];
 let server: LocalServer;
 
 beforeAll(async () => {
@@ -58,7 +58,7 @@ beforeAll(async () => {
     setLogLevel: () => {},
   };
   server = serveLocally(listenLocally(admin), (method, target) =>
-    answerAdmin(source, method, target),
+    handleAdminRequest(source, method, target),
   );
 });
 afterAll(() => {

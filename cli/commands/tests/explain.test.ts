@@ -3,9 +3,9 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ExplainAnswer } from "../../../agent/api/session/explain.ts";
+import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { ask } from "../../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-explain-"));
@@ -68,8 +68,8 @@ describe("a call that is refused", () => {
     const words = ["--from", "web", "--to", "shop", "--method", "DELETE", "--path", "/a/1"];
     const { exitCode, out } = await explain(...words, "-o", "json");
     expect(exitCode).toBe(1);
-    const answer = JSON.parse(out) as ExplainAnswer;
-    expect(answer.results[0]).toMatchObject({
+    const response = JSON.parse(out) as ExplainResponse;
+    expect(response.results[0]).toMatchObject({
       hosts: ["vm2"],
       explanation: {
         verdict: "denied",
@@ -106,14 +106,14 @@ test("a host speaks for its processes of no workload, and plaintext for nobody",
   const host = await explain("--from", "vm1", "--to", "shop");
   expect(host.out).toContain("asked mesh.test/ns/ironmesh-system/sa/host.vm1");
   expect(host.out).toContain("every process there that no Workload names");
-  const nobody = await explain("--from", "plaintext", "--to", "shop", "--address", "10.9.9.9");
-  expect(nobody.out).toContain("plaintext from 10.9.9.9");
-  expect(nobody.out).toContain("asked no identity");
-  expect(nobody.out).toContain("        ipBlocks:\n          - 10.9.9.9");
+  const plaintext = await explain("--from", "plaintext", "--to", "shop", "--address", "10.9.9.9");
+  expect(plaintext.out).toContain("plaintext from 10.9.9.9");
+  expect(plaintext.out).toContain("asked no identity");
+  expect(plaintext.out).toContain("        ipBlocks:\n          - 10.9.9.9");
 });
 
 test("what has no answer says what would", async () => {
-  const cases: [words: string[], exitCode: number, says: string][] = [
+  const cases: [words: string[], exitCode: number, message: string][] = [
     [["--from", "bacth", "--to", "shop"], 1, "did you mean batch?"],
     [["--from", "web", "--to", "shpo"], 1, "did you mean shop?"],
     [["--from", "web", "--to", "shop", "--port", "81"], 1, "its ports: 80; choose one with --port"],
@@ -128,13 +128,13 @@ test("what has no answer says what would", async () => {
     [["--from", "web", "--to", "shop", "--port", "many"], 2, "is no port"],
     [["--from", "web", "--to", "shop", "--header", "x"], 2, "write NAME=VALUE"],
   ];
-  for (const [words, exitCode, says] of cases) {
+  for (const [words, exitCode, message] of cases) {
     const ran = await explain(...words);
     expect({ words, ...ran }).toEqual({
       words,
       exitCode,
       out: "",
-      err: expect.stringContaining(says),
+      err: expect.stringContaining(message),
     });
   }
 });
@@ -142,11 +142,13 @@ test("what has no answer says what would", async () => {
 test("only operators may ask, and only what is asked is taken", async () => {
   const body = { from: "web", to: "shop" };
   const { registry } = mesh;
-  expect((await ask(registry, "POST", "/v1/explain", body)).status).toBe(401);
-  expect((await ask(registry, "POST", "/v1/explain", body, { operator: "x" })).status).toBe(401);
-  expect((await mesh.ask("POST", "/v1/explain", { ...body, extra: 1 })).status).toBe(400);
-  expect((await mesh.ask("POST", "/v1/explain", { ...body, port: 0 })).status).toBe(400);
-  expect((await mesh.ask("POST", "/v1/explain", body)).status).toBe(200);
+  expect((await apiRequest(registry, "POST", "/v1/explain", body)).status).toBe(401);
+  expect((await apiRequest(registry, "POST", "/v1/explain", body, { operator: "x" })).status).toBe(
+    401,
+  );
+  expect((await mesh.request("POST", "/v1/explain", { ...body, extra: 1 })).status).toBe(400);
+  expect((await mesh.request("POST", "/v1/explain", { ...body, port: 0 })).status).toBe(400);
+  expect((await mesh.request("POST", "/v1/explain", body)).status).toBe(200);
 });
 
 test("workloads of one service with the same policies are shown as one", async () => {
@@ -186,13 +188,13 @@ test("a client of TLS is asked about by the server name it wants", async () => {
     rules: [{ when: [{ key: "connection.sni", values: ["*.vault.test"] }] }],
   };
   await mesh.apply([vault, policy("vault-names", named)]);
-  const asked = ["--from", "web", "--to", "vault"];
-  const allowed = await explain(...asked, "--sni", "A.vault.test");
+  const args = ["--from", "web", "--to", "vault"];
+  const allowed = await explain(...args, "--sni", "A.vault.test");
   expect([allowed.exitCode, allowed.out.split("\n")[0]]).toEqual([
     0,
     "ALLOWED  spiffe://mesh.test/ns/default/sa/web -> default/vault port 9443: TLS for a.vault.test",
   ]);
-  const denied = await explain(...asked);
+  const denied = await explain(...args);
   expect(denied.exitCode).toBe(1);
   expect(denied.out).toContain(
     "when[0].values of connection.sni: has *.vault.test; asked no server name",

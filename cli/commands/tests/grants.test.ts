@@ -22,11 +22,11 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-const held = async (): Promise<string> => (await meshctl("grant", "list", "vm1")).out;
+const listGrants = async (): Promise<string> => (await meshctl("grant", "list", "vm1")).out;
 
 test("a token for one more service account takes no other from the host", async () => {
   await mesh.join("vm1", "10.0.0.1", "cache");
-  expect(await held()).toMatch(/^vm1 +default\/cache, default\/shop, default\/web$/m);
+  expect(await listGrants()).toMatch(/^vm1 +default\/cache, default\/shop, default\/web$/m);
 });
 
 test("accounts are added, removed and set; what changes nothing says so", async () => {
@@ -58,7 +58,7 @@ test("an endpoint appears with the grant, and apply names the command that makes
       services: [{ name: "late", ports: [{ port: 80 }] }],
     },
   };
-  const applied = await mesh.ask<{ warnings: { reason: string }[] }>("POST", "/v1/apply", {
+  const applied = await mesh.request<{ warnings: { reason: string }[] }>("POST", "/v1/apply", {
     documents: [workload],
   });
   const [, command = ""] = /`meshctl (grant [^`]+)`/.exec(JSON.stringify(applied.body)) ?? [];

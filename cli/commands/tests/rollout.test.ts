@@ -49,21 +49,21 @@ test("an operator pauses, promotes and aborts, and reads where it stands", async
     "waits for requests: no agent tells of any",
   ])
     expect(out).toContain(part);
-  const said = async (verb: string) => {
-    const { exitCode, out: told, err } = await meshctl("rollout", verb, "page");
-    return `${exitCode} ${told}${err}`;
+  const runVerb = async (verb: string) => {
+    const { exitCode, out: stdout, err } = await meshctl("rollout", verb, "page");
+    return `${exitCode} ${stdout}${err}`;
   };
-  expect(await said("pause")).toMatch(/^0 default\/page is paused: paused by \S+ at 5 %/);
-  expect(await said("pause")).toMatch(/^1 .*it is paused already/);
-  expect(await said("promote")).toMatch(/^0 default\/page is running: 50 % to next.default/);
-  expect(await said("abort")).toMatch(/^0 default\/page is returned: aborted by \S+ at 50 %/);
-  expect(await said("abort")).toMatch(/^1 .*the old version has all requests already/);
-  expect(await said("promote")).toMatch(/^0 default\/page is running: 5 % to next.default/);
-  await said("promote");
-  expect(await said("promote")).toMatch(
+  expect(await runVerb("pause")).toMatch(/^0 default\/page is paused: paused by \S+ at 5 %/);
+  expect(await runVerb("pause")).toMatch(/^1 .*it is paused already/);
+  expect(await runVerb("promote")).toMatch(/^0 default\/page is running: 50 % to next.default/);
+  expect(await runVerb("abort")).toMatch(/^0 default\/page is returned: aborted by \S+ at 50 %/);
+  expect(await runVerb("abort")).toMatch(/^1 .*the old version has all requests already/);
+  expect(await runVerb("promote")).toMatch(/^0 default\/page is running: 5 % to next.default/);
+  await runVerb("promote");
+  expect(await runVerb("promote")).toMatch(
     /^0 default\/page is done: all requests go to next.default/,
   );
-  expect(await said("pause")).toMatch(/^1 .*it is done/);
+  expect(await runVerb("pause")).toMatch(/^1 .*it is done/);
   expect((await meshctl("get", "rollout", "page")).out).toContain("100 %, done");
 });
 

@@ -19,11 +19,11 @@ import { noteExpulsion, readHostState } from "../../../agent/control/state/host-
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
 import { GroupServer } from "../../../test/support/server/group-server.ts";
 import { processTerminal } from "../../base/terminal.ts";
-import type { Surroundings } from "../../client/command-context.ts";
+import type { CommandContext } from "../../client/command-context.ts";
 import type { Programs } from "../../options/programs.ts";
 import { runCli } from "../../run.ts";
 import { joinWhenReady } from "../../service/first-boot.ts";
-import { readStanding } from "../../service/membership.ts";
+import { readMembership } from "../../service/membership.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-cli-groups-"));
 const tokenFile = join(root, "token");
@@ -43,13 +43,13 @@ const nameOf = async (machine: string) => (await readHostState(join(root, machin
 /** `join --wait`. Each of its pauses runs the next of `events` instead of sleeping. Returns the exit code and all output. */
 async function wait(machine: string, ...events: (() => unknown)[]) {
   const lines: string[] = [];
-  const say = (text: string): void => void lines.push(text);
+  const record = (text: string): void => void lines.push(text);
   const sleep = async (): Promise<void> => {
     const event = events.shift();
     if (event === undefined) throw new Error("still waiting");
     await event();
   };
-  const terminal = { ...processTerminal(), env, out: say, err: say, sleep };
+  const terminal = { ...processTerminal(), env, out: record, err: record, sleep };
   const code = await runCli([...joinLine(machine).split(" "), "--wait"], terminal, programs);
   return { code, said: lines.join("\n") };
 }
@@ -121,24 +121,24 @@ test("a removed host joins again under its name, also after a crash half way; an
 
 test("the join unit reads no link and no pipe that the agent's user has planted", async () => {
   const [marker, elsewhere] = [join(root, "c/expelled"), join(root, "elsewhere")];
-  const standing = async () => (await readStanding(join(root, "c"))).is;
+  const membership = async () => (await readMembership(join(root, "c"))).is;
   renameSync(marker, elsewhere);
   symlinkSync(elsewhere, marker);
-  expect(await standing()).toBe("removed");
+  expect(await membership()).toBe("removed");
   expect(Bun.spawnSync(["mkfifo", join(root, "c/identities/pipe.json")]).exitCode).toBe(0);
-  expect(await standing()).toBe("removed");
+  expect(await membership()).toBe("removed");
 });
 
 test("the join unit waits while an admin keeps the agent stopped, but joins after `meshctl leave`", async () => {
   const [bin, path] = [join(root, "bin"), process.env["PATH"]];
   mkdirSync(bin);
-  const around = { terminal: processTerminal(), programs } as Surroundings;
+  const context = { terminal: processTerminal(), programs } as CommandContext;
   const prepare = () => Promise.reject(new Error("joins"));
   const outcomeIf = (units: string): Promise<string> => {
     const script = `#!/bin/sh\n[ "$1" = is-active ] && echo inactive || echo ${units}\n`;
     writeFileSync(join(bin, "systemctl"), script, { mode: 0o755 });
     const boot = { tokenFile, stateDir: join(root, "c"), name: undefined, prepare };
-    return joinWhenReady(around, boot).then(
+    return joinWhenReady(context, boot).then(
       () => "waits",
       (cause: Error) => cause.message,
     );

@@ -6,9 +6,9 @@ import { SPEAKS_WATCHES, type Watch } from "../../../agent/api/session/watches.t
 import { AccessOutputs } from "../../../agent/observe/logs/access-outputs.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { answerEach, OK } from "../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { OUTSIDE, serve } from "../../../test/support/mesh/external-service.ts";
+import { EXTERNAL_SERVICE, serve } from "../../../test/support/mesh/external-service.ts";
 import type { Host } from "../../../test/support/mesh/mesh-fixture.ts";
 import { ReportingMesh, TRUST_DOMAIN } from "../../../test/support/server/reporting-mesh.ts";
 
@@ -17,7 +17,7 @@ const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };
 const meshctl = (...words: string[]) => runMeshctl(words, { env });
 let control: ReportingMesh;
 
-const planes = new DocumentMesh(`${OUTSIDE}  endpoints: [{ address: 192.0.2.1 }]
+const planes = new DocumentMesh(`${EXTERNAL_SERVICE}  endpoints: [{ address: 192.0.2.1 }]
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -35,7 +35,7 @@ spec:
 `);
 const app: Parameters<typeof serve>[2] = (end, nth) => {
   const isMissing = end.text.split("\r\n\r\n").at(-2)?.startsWith("GET /missing ");
-  return answerEach(isMissing ? OK.replace("200", "404") : OK)(end, nth);
+  return respondEach(isMissing ? OK.replace("200", "404") : OK)(end, nth);
 };
 serve(planes, 8080, app, "10.0.0.2");
 serve(planes, 80);
@@ -52,8 +52,8 @@ function makeCalls(): void {
   const [plain, out, self] = [new TextEnd(), new TextEnd(), new TextEnd()];
   const to = { address: "10.0.0.2", port: 8080 };
   get(plain.attach(planes.server.arrive(plain, { address: "10.0.0.9", to })), "/plain");
-  const outside = { address: "192.0.2.1", port: 80 };
-  get(out.attach(planes.server.dialOut(outside, out)), "/server-out", "out.example");
+  const external = { address: "192.0.2.1", port: 80 };
+  get(out.attach(planes.server.dialOut(external, out)), "/server-out", "out.example");
   get(self.attach(planes.server.dialOut(to, self)), "/self");
 }
 
@@ -75,8 +75,8 @@ async function join(name: string, address: string, account: string, host: Host):
     outputs.read(watch);
     if (isNew) makeCalls();
     const { lines, skipped, isLogged } = outputs.read(watch);
-    const answer = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
-    agent.say({ type: "watch", turn: message.turn, answer });
+    const reply = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
+    agent.send({ type: "watch", turn: message.turn, answer: reply });
   });
 }
 

@@ -18,7 +18,7 @@ import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts
 import { TICKET_MS } from "../../../registry/http/routes/watches.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../../test/support/hosts/hosts.ts";
-import { ask } from "../../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
 import { parseAgentOptions } from "../../options/agent-options.ts";
 
@@ -26,7 +26,7 @@ const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-`);
 const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };
 const meshctl = (...words: string[]) => runMeshctl(words, { env });
 let mesh: ReportingMesh;
-const asked: Watch[] = [];
+const taps: Watch[] = [];
 let records: object[] = [];
 
 beforeAll(async () => {
@@ -41,10 +41,10 @@ beforeAll(async () => {
   agent.socket.on("message", (data) => {
     const { type, turn, watch } = JSON.parse(String(data));
     if (type !== "watch") return;
-    asked.push(watch);
+    taps.push(watch);
     const lines = records.map((one) => JSON.stringify(one));
-    const answer = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
-    agent.say({ type, turn, answer });
+    const reply = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
+    agent.send({ type, turn, answer: reply });
   });
 });
 afterAll(async () => {
@@ -54,9 +54,9 @@ afterAll(async () => {
 
 const START = { kind: "tap", target: "web", nonce: "n", rate: 1, tail: 0 };
 const post = (operator: string, path: string, body: object) =>
-  ask<WatchResponse>(mesh.registry, "POST", `/v1/watches${path}`, body, { operator });
+  apiRequest<WatchResponse>(mesh.registry, "POST", `/v1/watches${path}`, body, { operator });
 const operator = async (name: string, ...roles: string[]): Promise<string> =>
-  (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
+  (await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
 
 test("a host can neither steer the terminal, nor speak for another host or workload", async () => {
   const call = { workload: "default/web", method: "GET", response_code: 503, duration: 4 };
@@ -76,7 +76,7 @@ test("a host can neither steer the terminal, nor speak for another host or workl
   );
   expect(out).toBe("- vm1 - -> - GET /a_200__]52;c;x 503 4ms flags=UF");
   expect(err).toContain("vm1: skipped 7 calls");
-  expect(asked.at(-1)?.filter).toEndWith(
+  expect(taps.at(-1)?.filter).toEndWith(
     '(response.code >= 500 && response.code <= 599) && request.url_path.startsWith("/\\"||true")',
   );
 });
@@ -84,16 +84,20 @@ test("a host can neither steer the terminal, nor speak for another host or workl
 test("--method, --min-duration and --rate reach the agent", async () => {
   records = [{ workload: "default/web", method: "POST", response_code: 200, duration: 300 }];
   await meshctl(..."tap web --count 1 --method post --min-duration 250ms --rate 7".split(" "));
-  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
-  const shows = (method: string, duration: number): boolean => {
+  const filter = compileCallFilter(taps.at(-1)?.filter ?? "");
+  const matches = (method: string, duration: number): boolean => {
     const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "web" };
     const service = { host: "web.default.mesh" };
     const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
     const call = recordedCall({ reporter: "destination", ...ends }, false, { method, duration });
     return filter.ok && filter.value(call);
   };
-  expect([shows("POST", 250), shows("POST", 249), shows("GET", 250)]).toEqual([true, false, false]);
-  expect(asked.at(-1)?.rate).toBe(7);
+  expect([matches("POST", 250), matches("POST", 249), matches("GET", 250)]).toEqual([
+    true,
+    false,
+    false,
+  ]);
+  expect(taps.at(-1)?.rate).toBe(7);
 });
 
 test("the output names the hosts that it does not cover", async () => {
@@ -116,8 +120,8 @@ test("a tap shows calls to a port of two services, which the agent counts for th
   const metadata = { name: "both", namespace: "default" };
   await mesh.apply([{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec }]);
   await eventually("the new version", async () => (await meshctl("logs", "two")).exitCode === 0);
-  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
-  const shows = (name: string, port: number): boolean => {
+  const filter = compileCallFilter(taps.at(-1)?.filter ?? "");
+  const matches = (name: string, port: number): boolean => {
     const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "both" };
     const service = { host: `${name}.default.mesh` };
     const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
@@ -125,7 +129,7 @@ test("a tap shows calls to a port of two services, which the agent counts for th
     const call = recordedCall({ reporter: "destination", ...ends }, false, record);
     return filter.ok && filter.value(call);
   };
-  expect([shows("two", 7_001), shows("one", 7_001), shows("other", 7_002)]).toEqual([
+  expect([matches("two", 7_001), matches("one", 7_001), matches("other", 7_002)]).toEqual([
     true,
     true,
     false,
@@ -133,20 +137,20 @@ test("a tap shows calls to a port of two services, which the agent counts for th
 });
 
 test("only a tap role of the namespace sees calls, the audit has each watch, and a lost role ends it", async () => {
-  const outsider = await operator("outsider", "write:default", "tap:other");
+  const otherOperator = await operator("outsider", "write:default", "tap:other");
   for (const kind of ["tap", "logs"])
-    expect((await post(outsider, "", { ...START, kind })).status).toBe(403);
+    expect((await post(otherOperator, "", { ...START, kind })).status).toBe(403);
   const ann = await operator("ann", "tap:default");
   const { ticket } = (await post(ann, "", { ...START, method: "PUT" })).body;
-  const [record] = (await mesh.ask<AuditResponse>("GET", "/v1/audit")).body.records;
+  const [record] = (await mesh.request<AuditResponse>("GET", "/v1/audit")).body.records;
   expect(record).toMatchObject({
     who: "ann",
     what: expect.stringMatching(/^tap web.default.mesh .*PUT/),
   });
   expect((await post(ann, "/calls", { ticket })).status).toBe(200);
-  expect(asked.at(-1)?.holder).not.toBe(asked[0]?.holder);
+  expect(taps.at(-1)?.holder).not.toBe(taps[0]?.holder);
   expect((await post(mesh.operatorToken, "/calls", { ticket })).status).toBe(409);
-  await mesh.ask("PUT", "/v1/operators/ann/roles", { roles: ["tap:other"] });
+  await mesh.request("PUT", "/v1/operators/ann/roles", { roles: ["tap:other"] });
   expect((await post(ann, "/calls", { ticket })).status).toBe(403);
   mesh.jump(TICKET_MS);
   expect((await post(ann, "/calls", { ticket })).status).toBe(409);
@@ -154,27 +158,28 @@ test("only a tap role of the namespace sees calls, the audit has each watch, and
 });
 
 test("only an admin reads the headers of providers, and a reader's copy cannot be applied", async () => {
-  const place = { service: "web.default.mesh", port: 80 };
+  const backend = { service: "web.default.mesh", port: 80 };
   const headers = [{ name: "api-key", value: "s3cret" }];
   const extensionProviders = [
-    { name: "a", opentelemetry: { ...place, http: { headers } } },
-    { name: "b", envoyOtelAls: { ...place, grpc: { initialMetadata: headers } } },
+    { name: "a", opentelemetry: { ...backend, http: { headers } } },
+    { name: "b", envoyOtelAls: { ...backend, grpc: { initialMetadata: headers } } },
     {
       name: "c",
-      envoyExtAuthzHttp: { ...place, includeAdditionalHeadersInCheck: { key: "s3cret" } },
+      envoyExtAuthzHttp: { ...backend, includeAdditionalHeadersInCheck: { key: "s3cret" } },
     },
   ];
   const metadata = { name: "mesh", namespace: "istio-system" };
   const config = { apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata };
   const written = [{ ...config, spec: { extensionProviders } }];
-  await mesh.ask("POST", "/v1/apply?force=1", { documents: written });
+  await mesh.request("POST", "/v1/apply?force=1", { documents: written });
   const path = "/v1/resources?kind=MeshConfig";
   const read = async (operator: string) =>
-    (await ask<ListResponse>(mesh.registry, "GET", path, undefined, { operator })).body.resources;
+    (await apiRequest<ListResponse>(mesh.registry, "GET", path, undefined, { operator })).body
+      .resources;
   expect(JSON.stringify(await read(mesh.operatorToken)).match(/s3cret/g)).toHaveLength(3);
   const documents = await read(await operator("reader", "write:default"));
   expect(JSON.stringify(documents)).not.toContain("s3cret");
-  const { body } = await mesh.ask("POST", "/v1/apply", { documents });
+  const { body } = await mesh.request("POST", "/v1/apply", { documents });
   expect(JSON.stringify(body).match(/write the true value/g)).toHaveLength(3);
 });
 

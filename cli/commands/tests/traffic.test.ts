@@ -123,7 +123,7 @@ test("a namespace shows its own edges, also those that leave it", async () => {
 
 test("a host that tells of another's workload is refused, counted, and shown to who asks", async () => {
   mesh.pass(5_000);
-  await mesh.tell("vm1", [sample("shop", "ledger", { failed: 600 })]);
+  await mesh.report("vm1", [sample("shop", "ledger", { failed: 600 })]);
   const { err } = await meshctl("edges");
   expect(err).toContain("1 samples were refused (not its workload)");
 });
@@ -145,11 +145,11 @@ test("an edge on which every call is refused has neither success nor failure, an
 
 test("dashboard tells where the page is and whom to trust there, and the token only when asked", async () => {
   const { url, caSha256, trustBundle } = mesh.registry;
-  const told = await meshctl("dashboard");
-  expect(told).toMatchObject({ exitCode: 0 });
-  expect(told.out).toContain(`${url}/`);
-  expect(told.out).toContain(caSha256);
-  expect(told.out).not.toContain(mesh.operatorToken);
+  const printed = await meshctl("dashboard");
+  expect(printed).toMatchObject({ exitCode: 0 });
+  expect(printed.out).toContain(`${url}/`);
+  expect(printed.out).toContain(caSha256);
+  expect(printed.out).not.toContain(mesh.operatorToken);
   expect((await meshctl("dashboard", "--token")).out).toBe(mesh.operatorToken);
   expect((await meshctl("dashboard", "--ca")).out).toBe((trustBundle[0] ?? "").trimEnd());
 });

@@ -12,7 +12,7 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import { OWN_SECRETS_MS } from "../../../registry/changes/undo-log.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { ask } from "../../../test/support/server/config-server-client.ts";
+import { apiRequest } from "../../../test/support/server/config-server-client.ts";
 import { openViews, policy, route } from "../../../test/support/server/dashboard-mesh.ts";
 import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
 
@@ -22,7 +22,7 @@ const run = (command = "") => meshctl(command.split(" ").slice(1), { env });
 let mesh: ReportingMesh;
 let view: Awaited<ReturnType<typeof openViews>>;
 
-const stored = async () => (await mesh.ask<ListResponse>("GET", "/v1/resources")).body;
+const stored = async () => (await mesh.request<ListResponse>("GET", "/v1/resources")).body;
 const change = async (version?: number) =>
   (await view<ChangePage>(`change?version=${version ?? (await stored()).version}`)).body;
 
@@ -95,11 +95,11 @@ test("a diff marks a changed secret, and a stale or foreign command changes noth
 
 test("a writer undoes only within its namespace, and the audit never shows the kept resources", async () => {
   const roles = { name: "ci", roles: ["write:shop"] };
-  const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", roles)).body;
+  const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", roles)).body;
   expect((await change()).notes.join()).toContain("this change wrote none");
   const undo = async (query = "") =>
     (
-      await ask(
+      await apiRequest(
         mesh.registry,
         "POST",
         `/v1/changes/${(await stored()).version}/undo${query}`,
@@ -118,14 +118,14 @@ test("a writer undoes only within its namespace, and the audit never shows the k
     ["ci", "admin"],
   ]);
   for (const path of ["/v1/audit", "/v1/audit/export"])
-    expect(JSON.stringify((await mesh.ask("GET", path)).body)).not.toMatch(/sealed|kept for/);
+    expect(JSON.stringify((await mesh.request("GET", path)).body)).not.toMatch(/sealed|kept for/);
 });
 
 test("a writer restores a removed secret only by undoing its own recent change", async () => {
   const roles = { name: "team", roles: ["write:default"] };
-  const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", roles)).body;
+  const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", roles)).body;
   const post = async (path: string, body = {}) =>
-    (await ask(mesh.registry, "POST", path, body, { operator: token })).status;
+    (await apiRequest(mesh.registry, "POST", path, body, { operator: token })).status;
   const undo = async (query = "") => post(`/v1/changes/${(await stored()).version}/undo${query}`);
   await mesh.apply([route("1s", "s3cret-old")]);
   await mesh.apply([route("1s", "s3cret-new")]);

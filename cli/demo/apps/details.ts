@@ -18,7 +18,7 @@ createServer((request, response) => {
           "ISBN-10": "1234567890",
         },
   );
-  const answer = (): void => {
+  const respond = (): void => {
     response.writeHead(id === undefined && !isHealth ? 404 : 200, {
       "content-type": "application/json",
       "content-length": Buffer.byteLength(body),
@@ -26,8 +26,8 @@ createServer((request, response) => {
     response.end(body);
   };
   const waitMs = Number(/[?&]wait=([0-9]{1,4})/.exec(request.url ?? "")?.[1] ?? 0);
-  if (waitMs === 0) answer();
-  else setTimeout(answer, waitMs * (0.5 + Math.random()));
+  if (waitMs === 0) respond();
+  else setTimeout(respond, waitMs * (0.5 + Math.random()));
 }).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9080) }, () =>
   console.log("ready"),
 );

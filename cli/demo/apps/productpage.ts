@@ -18,7 +18,7 @@ const PASSED_ON = [
   "user-agent",
 ];
 
-interface Answer {
+interface Reply {
   readonly status: number;
   readonly body: unknown;
   readonly text: string;
@@ -39,11 +39,11 @@ interface Reviews {
   readonly reviews: readonly Review[];
 }
 
-async function ask(url: string, headers: Record<string, string>): Promise<Answer> {
+async function get(url: string, headers: Record<string, string>): Promise<Reply> {
   try {
-    const answer = await fetch(url, { headers, signal: AbortSignal.timeout(3000) });
-    const text = await answer.text();
-    return { status: answer.status, text, body: answer.ok ? JSON.parse(text) : undefined };
+    const reply = await fetch(url, { headers, signal: AbortSignal.timeout(3000) });
+    const text = await reply.text();
+    return { status: reply.status, text, body: reply.ok ? JSON.parse(text) : undefined };
   } catch (cause) {
     return { status: 0, body: undefined, text: String(cause) };
   }
@@ -59,10 +59,10 @@ function starsOf(review: Review): string {
   return `<p style="color:${escaped(color)}">${"★".repeat(stars)}${"☆".repeat(5 - stars)}</p>`;
 }
 
-function reviewsHtml(answer: Answer): string {
-  if (answer.body === undefined)
-    return `<h2>Error fetching product reviews!</h2><p>status ${answer.status}: ${escaped(answer.text)}</p>`;
-  const { version, podname, reviews } = answer.body as Reviews;
+function reviewsHtml(reply: Reply): string {
+  if (reply.body === undefined)
+    return `<h2>Error fetching product reviews!</h2><p>status ${reply.status}: ${escaped(reply.text)}</p>`;
+  const { version, podname, reviews } = reply.body as Reviews;
   const quotes = reviews.map(
     (one) =>
       `<blockquote><p>${escaped(one.text)}</p><cite>${escaped(one.reviewer)}</cite>${starsOf(one)}</blockquote>`,
@@ -70,10 +70,10 @@ function reviewsHtml(answer: Answer): string {
   return `<h2>Reviews</h2><p>served by <b id="reviews-version">${escaped(version)}</b> on ${escaped(podname)}</p>${quotes.join("")}`;
 }
 
-function detailsHtml(answer: Answer): string {
-  if (answer.body === undefined)
-    return `<h2>Error fetching product details!</h2><p>status ${answer.status}: ${escaped(answer.text)}</p>`;
-  const { author, year, publisher } = answer.body as Details;
+function detailsHtml(reply: Reply): string {
+  if (reply.body === undefined)
+    return `<h2>Error fetching product details!</h2><p>status ${reply.status}: ${escaped(reply.text)}</p>`;
+  const { author, year, publisher } = reply.body as Details;
   return `<h2>Details</h2><p>${escaped(author)}, ${year}, ${escaped(publisher)}</p>`;
 }
 
@@ -96,14 +96,14 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
   const headers = passedOn(request);
   if (path === "/health") return send(response, 200, "text/plain", "productpage is healthy\n");
   if (path === "/api/v1/products/0/reviews") {
-    const answer = await ask(`${REVIEWS}/reviews/0`, headers);
-    return send(response, answer.status || 502, "application/json", answer.text);
+    const reply = await get(`${REVIEWS}/reviews/0`, headers);
+    return send(response, reply.status || 502, "application/json", reply.text);
   }
   if (path !== "/" && path !== "/productpage")
     return send(response, 404, "text/plain", "no such page\n");
   const [details, reviews] = await Promise.all([
-    ask(`${DETAILS}/details/0`, headers),
-    ask(`${REVIEWS}/reviews/0`, headers),
+    get(`${DETAILS}/details/0`, headers),
+    get(`${REVIEWS}/reviews/0`, headers),
   ]);
   const user = headers["end-user"];
   const page = `<!doctype html><meta charset="utf-8"><title>Simple Bookstore App</title>

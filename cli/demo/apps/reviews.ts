@@ -18,11 +18,11 @@ async function ratingsFor(id: string, request: IncomingMessage): Promise<Ratings
     if (typeof value === "string") headers[name] = value;
   }
   try {
-    const answer = await fetch(`${RATINGS}/ratings/${id}`, {
+    const reply = await fetch(`${RATINGS}/ratings/${id}`, {
       headers,
       signal: AbortSignal.timeout(2500),
     });
-    return answer.ok ? ((await answer.json()) as Ratings) : undefined;
+    return reply.ok ? ((await reply.json()) as Ratings) : undefined;
   } catch {
     return undefined;
   }

@@ -8,10 +8,10 @@ import {
   type AgentCertificate,
   type AgentStatus,
 } from "../../../agent/api/session/admin.ts";
-import type { MembersAnswer } from "../../../agent/api/session/gossip.ts";
+import type { MembersResponse } from "../../../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../../../agent/api/session/session.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { askOnce } from "../parts/http-client.ts";
+import { requestOnce } from "../parts/http-client.ts";
 import {
   addressOf,
   type DemoHost,
@@ -96,11 +96,15 @@ export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly strin
   );
 
 /** What an agent says of itself on its admin socket; undefined while there is nobody to ask. */
-async function ask(host: DemoHost, path: string, method = "GET"): Promise<string | undefined> {
+async function adminRequest(
+  host: DemoHost,
+  path: string,
+  method = "GET",
+): Promise<string | undefined> {
   const socket = adminSocketOf(host);
   if (!existsSync(socket)) return undefined;
   try {
-    const reply = await askOnce({ path: socket }, { method, path, host: "admin" }, 2_000);
+    const reply = await requestOnce({ path: socket }, { method, path, host: "admin" }, 2_000);
     return reply.status === 200 ? reply.body : undefined;
   } catch {
     return undefined; // it is starting, or was stopped: the caller asks again or says so
@@ -108,36 +112,40 @@ async function ask(host: DemoHost, path: string, method = "GET"): Promise<string
 }
 
 export async function agentStatus(host: DemoHost): Promise<AgentStatus | undefined> {
-  const body = await ask(host, ADMIN_PATHS.status);
+  const body = await adminRequest(host, ADMIN_PATHS.status);
   return body === undefined ? undefined : (JSON.parse(body) as AgentStatus);
 }
 export async function agentSnapshot(host: DemoHost): Promise<Snapshot | undefined> {
-  const body = await ask(host, ADMIN_PATHS.snapshot);
+  const body = await adminRequest(host, ADMIN_PATHS.snapshot);
   return body === undefined ? undefined : (JSON.parse(body) as Snapshot);
 }
 export async function agentCertificates(host: DemoHost): Promise<readonly AgentCertificate[]> {
-  const body = await ask(host, ADMIN_PATHS.certificates);
+  const body = await adminRequest(host, ADMIN_PATHS.certificates);
   return body === undefined ? [] : (JSON.parse(body) as readonly AgentCertificate[]);
 }
 /** Makes one of its data threads throw or stall. */
-export async function harmThread(
+export async function injectThreadFault(
   host: DemoHost,
   thread: number,
   kind: "throw" | "stall",
 ): Promise<void> {
-  const done = await ask(host, `${ADMIN_PATHS.fault}?thread=${thread}&kind=${kind}`, "PUT");
+  const done = await adminRequest(
+    host,
+    `${ADMIN_PATHS.fault}?thread=${thread}&kind=${kind}`,
+    "PUT",
+  );
   if (done === undefined) throw new Error(`the agent on ${host.name} lets nobody harm its threads`);
 }
 
-export async function agentMembers(host: DemoHost): Promise<MembersAnswer | undefined> {
-  const body = await ask(host, ADMIN_PATHS.members);
-  return body === undefined ? undefined : (JSON.parse(body) as MembersAnswer);
+export async function agentMembers(host: DemoHost): Promise<MembersResponse | undefined> {
+  const body = await adminRequest(host, ADMIN_PATHS.members);
+  return body === undefined ? undefined : (JSON.parse(body) as MembersResponse);
 }
 export async function isAgentReady(host: DemoHost): Promise<boolean> {
-  return (await ask(host, ADMIN_PATHS.ready)) !== undefined;
+  return (await adminRequest(host, ADMIN_PATHS.ready)) !== undefined;
 }
 export const agentMetrics = (host: DemoHost): Promise<string | undefined> =>
-  ask(host, ADMIN_PATHS.metrics);
+  adminRequest(host, ADMIN_PATHS.metrics);
 
 /** Makes the machine's own meshctl an operator of the demo's mesh: the context that every printed command uses. */
 export async function logInAsOperator(operator: Operator, port: number): Promise<void> {

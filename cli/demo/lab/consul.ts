@@ -23,10 +23,10 @@ export const findConsul = (): string | undefined =>
 /** Its data outlive it: started again it has what it had. */
 export const consulDaemon = (lab: Lab): Daemon =>
   new Daemon(async () => {
-    const place = `${RUN_DIRECTORY}/${SERVER_HOST}/consul`;
-    await privateDirectory(place, UID.consul);
+    const directory = `${RUN_DIRECTORY}/${SERVER_HOST}/consul`;
+    await privateDirectory(directory, UID.consul);
     const config = `${RUN_DIRECTORY}/${SERVER_HOST}/consul.json`;
-    writeFileSync(config, JSON.stringify(configOf(`${place}/data`)), { mode: 0o644 });
+    writeFileSync(config, JSON.stringify(configOf(`${directory}/data`)), { mode: 0o644 });
     return lab.spawn(where(), [CONSUL_IN_HOST, "agent", `-config-file=${config}`], {
       uid: UID.consul,
       env: { HOME: "/nonexistent" },
@@ -37,17 +37,17 @@ export const consulDaemon = (lab: Lab): Daemon =>
 /** It serves once it has a leader, which is itself. */
 export const untilConsulServes = (lab: Lab): Promise<void> =>
   until("Consul", READY_WITHIN_MS, async () => {
-    const ask = [CONSUL_IN_HOST, "kv", "get", "-keys", `-http-addr=${CONSUL_ADDRESS}`, ""];
-    const { code, stderr } = await lab.run(where(), ask, { uid: UID.consul });
+    const command = [CONSUL_IN_HOST, "kv", "get", "-keys", `-http-addr=${CONSUL_ADDRESS}`, ""];
+    const { code, stderr } = await lab.run(where(), command, { uid: UID.consul });
     return code === 0 && stderr === "";
   });
 
 /** Consul's own command, on its host; its output. */
-export async function runConsul(lab: Lab, ...words: readonly string[]): Promise<string> {
-  const command = [CONSUL_IN_HOST, ...words.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
-  const done = await lab.run(where(), [...command, ...words.slice(2)], { uid: UID.consul });
+export async function runConsul(lab: Lab, ...args: readonly string[]): Promise<string> {
+  const command = [CONSUL_IN_HOST, ...args.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
+  const done = await lab.run(where(), [...command, ...args.slice(2)], { uid: UID.consul });
   if (done.code === 0) return done.stdout;
-  throw new Error(`consul ${words.join(" ")} ended with ${done.code}: ${done.stderr}`);
+  throw new Error(`consul ${args.join(" ")} ended with ${done.code}: ${done.stderr}`);
 }
 
 const where = (): string => namespaceOf(hostNamed(SERVER_HOST));

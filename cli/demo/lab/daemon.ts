@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 
 /** How long an end that was asked for may take: the longest drain and a little. */
 const ENDS_WITHIN_MS = 15_000;
-const LOOKS_EVERY_MS = 2;
+const POLL_INTERVAL_MS = 2;
 
 export class Daemon {
   readonly #spawn: () => ChildProcess | Promise<ChildProcess>;
@@ -28,7 +28,7 @@ export class Daemon {
   }
 
   /** It goes on as that process. */
-  follow(pid: number): void {
+  track(pid: number): void {
     this.#pid = pid;
   }
 
@@ -48,14 +48,14 @@ export class Daemon {
   async stop(signal: "SIGTERM" | "SIGKILL"): Promise<number> {
     const pid = this.#pid;
     if (pid === undefined) throw new Error("it does not run");
-    const toldAtMs = Date.now();
+    const signalledAtMs = Date.now();
     process.kill(pid, signal);
     while (isRunning(pid)) {
-      if (Date.now() - toldAtMs > ENDS_WITHIN_MS)
+      if (Date.now() - signalledAtMs > ENDS_WITHIN_MS)
         throw new Error(`process ${pid} did not end by ${signal} within ${ENDS_WITHIN_MS} ms`);
-      await new Promise((resolve) => setTimeout(resolve, LOOKS_EVERY_MS));
+      await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
     }
-    return toldAtMs;
+    return signalledAtMs;
   }
 }
 

@@ -88,27 +88,27 @@ export class Demo {
 
   /** Everything, up to the first page that shows details and reviews. Returns its URL on this machine. */
   async start(onLabUp: () => Promise<void> = () => Promise.resolve()): Promise<string> {
-    const say = (text: string): void => {
+    const log = (text: string): void => {
       if (this.lab.isDown) throw new Error("the demo was interrupted");
       this.#progress.step(text);
     };
-    say("removing what an earlier demo left");
+    log("removing what an earlier demo left");
     await removeLab();
     writeRunDirectory();
-    say(`making five hosts ${IS_ROOTLESS ? "on loopback addresses" : "behind a router"}`);
+    log(`making five hosts ${IS_ROOTLESS ? "on loopback addresses" : "behind a router"}`);
     await this.lab.up();
     await onLabUp();
-    say("starting the config server and the bookstore");
+    log("starting the config server and the bookstore");
     if (!IS_ROOTLESS) startResolver(this.lab);
     for (const host of HOSTS) startPrograms(this.lab, host);
     if (this.consul !== undefined) {
-      say("starting Consul, and the config server on it");
+      log("starting Consul, and the config server on it");
       await this.consul.start();
       await untilConsulServes(this.lab);
     }
     await this.server.start();
     await this.#openServer();
-    say("giving each host a join token, and declaring the bookstore");
+    log("giving each host a join token, and declaring the bookstore");
     await this.operator.apply("bookstore.yaml");
     for (const host of HOSTS) {
       // The server never takes a loopback source address as a host's address.
@@ -118,17 +118,17 @@ export class Demo {
         await this.operator.createToken(host.name, grantOf(host), address),
       );
     }
-    say("joining five hosts");
+    log("joining five hosts");
     await Promise.all(
       HOSTS.map((host) => joinHost(this.lab, host, this.tokens.get(host.name) ?? "")),
     );
     await Promise.all(HOSTS.map((host) => this.agentOn(host).start()));
-    say("waiting for five agents to serve");
+    log("waiting for five agents to serve");
     await until("every agent is ready", 15_000, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
     await until("every agent is current", 10_000, () => this.operator.areAllCurrent());
-    say("asking for the first page");
+    log("asking for the first page");
     const { port } = await this.#openPage();
     const url = `http://127.0.0.1:${port}/productpage`;
     // The apps may still be starting, which is no fault of the mesh.
@@ -156,9 +156,9 @@ export class Demo {
 
   /** Copies the logs to where they outlive the demo. */
   keepLogs(): void {
-    const place = mkdtempSync(join(tmpdir(), "ironmesh-demo-logs-"));
-    cpSync(LOGS, place, { recursive: true });
-    this.#progress.line(`logs of everything: ${place}`);
+    const directory = mkdtempSync(join(tmpdir(), "ironmesh-demo-logs-"));
+    cpSync(LOGS, directory, { recursive: true });
+    this.#progress.line(`logs of everything: ${directory}`);
   }
 
   async stop(): Promise<void> {

@@ -66,11 +66,11 @@ export class Lab {
 
   /** meshctl as the mesh's programs are started inside a host. */
   meshctl(...args: readonly string[]): readonly string[] {
-    return this.#deno === undefined ? this.ourselves(...args) : [...DENO_COMMAND, ...args];
+    return this.#deno === undefined ? this.demoExecutable(...args) : [...DENO_COMMAND, ...args];
   }
 
   /** The executable that runs the demo, inside a host. */
-  ourselves(...args: readonly string[]): readonly string[] {
+  demoExecutable(...args: readonly string[]): readonly string[] {
     return [EXECUTABLE_IN_HOST, ...this.#meshctl.slice(1), ...args];
   }
 
@@ -218,13 +218,13 @@ export class Lab {
     this.#holders.set(namespace, child);
     this.#children.add(child);
     await new Promise<void>((resolve, reject) => {
-      let said = "";
+      let output = "";
       child.on("error", reject);
-      child.on("exit", (code) => reject(new Error(`host ${name} ended with ${code}: ${said}`)));
+      child.on("exit", (code) => reject(new Error(`host ${name} ended with ${code}: ${output}`)));
       for (const stream of [child.stdout, child.stderr]) {
         stream?.on("data", (text: Buffer) => {
-          said += text.toString();
-          if (said.includes("ready")) resolve();
+          output += text.toString();
+          if (output.includes("ready")) resolve();
         });
       }
     });

@@ -82,7 +82,7 @@ export const startGatekeeper = (lab: Lab): ChildProcess =>
   });
 
 export const partCommand = (lab: Lab, part: PartName, input: unknown): readonly string[] =>
-  lab.ourselves("demo", "part", part, JSON.stringify(input));
+  lab.demoExecutable("demo", "part", part, JSON.stringify(input));
 
 export function startResolver(lab: Lab): ChildProcess {
   const config: ResolverConfig = { addresses: HOSTS.map(gatewayOf) };

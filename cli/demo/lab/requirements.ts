@@ -60,7 +60,7 @@ export function addSystemPaths(): void {
 export function pathOf(tool: string): string | undefined {
   return (process.env["PATH"] ?? "")
     .split(delimiter)
-    .map((place) => join(place, tool))
+    .map((directory) => join(directory, tool))
     .find((path) => {
       try {
         accessSync(path, constants.X_OK);

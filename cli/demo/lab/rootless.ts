@@ -41,7 +41,7 @@ export function rootlessAgentOptions(host: DemoHost): readonly string[] {
   if (!IS_ROOTLESS) return [];
   const clients = [
     ...host.programs.map((name) => [name, UID[name]] as const),
-    ["", UID.stranger] as const,
+    ["", UID.otherUser] as const,
   ];
   const ports = clients.flatMap(([workload, uid]) =>
     SERVICES.map(([name, port], i) => `${outboundPort(uid, i)}=${workload}>${name}:${port}`),

@@ -49,6 +49,6 @@ export async function runOrThrow(
 ): Promise<string> {
   const finished = await run(command, options);
   if (finished.code === 0) return finished.stdout;
-  const said = (finished.stderr || finished.stdout).trim();
-  throw new Error(`${command.slice(0, 8).join(" ")} ended with ${finished.code}: ${said}`);
+  const output = (finished.stderr || finished.stdout).trim();
+  throw new Error(`${command.slice(0, 8).join(" ")} ended with ${finished.code}: ${output}`);
 }

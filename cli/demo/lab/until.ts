@@ -2,17 +2,17 @@
 import { LOGS } from "./run-directory.ts";
 
 export async function until(
-  what: string,
+  description: string,
   withinMs: number,
-  holds: () => Promise<boolean>,
+  condition: () => Promise<boolean>,
   last: () => string = () => "",
 ): Promise<void> {
   const deadline = performance.now() + withinMs;
-  while (!(await holds())) {
+  while (!(await condition())) {
     if (performance.now() > deadline) {
       const seen = last();
       throw new Error(
-        `${what} did not come within ${withinMs / 1000} s${seen === "" ? "" : ` (last: ${seen})`}; see the logs under ${LOGS}`,
+        `${description} did not come within ${withinMs / 1000} s${seen === "" ? "" : ` (last: ${seen})`}; see the logs under ${LOGS}`,
       );
     }
     await new Promise((resolve) => setTimeout(resolve, 20));

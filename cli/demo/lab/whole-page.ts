@@ -1,16 +1,20 @@
 // The bookstore's page, asked for until nothing is missing on it.
-import { askOnce } from "../parts/http-client.ts";
+import { requestOnce } from "../parts/http-client.ts";
 import { until } from "./until.ts";
 
 /** Returns how many pages before it were not whole. `url`: the page's on this machine. */
-export async function untilWholePage(what: string, url: string, withinMs: number): Promise<number> {
+export async function untilWholePage(
+  description: string,
+  url: string,
+  withinMs: number,
+): Promise<number> {
   const { hostname, port, pathname } = new URL(url);
   let last = "nothing";
-  let asked = 0;
+  let attempts = 0;
   const isWhole = async (): Promise<boolean> => {
-    asked += 1;
+    attempts += 1;
     try {
-      const reply = await askOnce(
+      const reply = await requestOnce(
         { host: hostname, port: Number(port) },
         { path: pathname, host: "productpage:9080" },
       );
@@ -21,6 +25,6 @@ export async function untilWholePage(what: string, url: string, withinMs: number
       return false;
     }
   };
-  await until(what, withinMs, isWhole, () => last);
-  return asked - 1;
+  await until(description, withinMs, isWhole, () => last);
+  return attempts - 1;
 }

@@ -7,7 +7,7 @@ export interface HttpReply {
   readonly headers: { readonly [lowerCaseName: string]: string };
   readonly body: string;
 }
-export interface HttpQuestion {
+export interface HttpRequest {
   readonly method?: string;
   readonly path: string;
   readonly host: string;
@@ -29,7 +29,7 @@ export class TrafficError extends Error {
   }
 }
 
-const ANSWER_BYTES_MAX = 4_194_304;
+const RESPONSE_BYTES_MAX = 4_194_304;
 
 export class HttpConnection {
   readonly #socket: Socket;
@@ -90,13 +90,13 @@ export class HttpConnection {
   }
 
   /** One request and its whole answer. */
-  async ask(question: HttpQuestion): Promise<HttpReply> {
-    const fields = Object.entries(question.headers ?? {}).map(
+  async send(request: HttpRequest): Promise<HttpReply> {
+    const fields = Object.entries(request.headers ?? {}).map(
       ([name, value]) => `${name}: ${value}\r\n`,
     );
-    if (question.isLast === true) fields.push("connection: close\r\n");
+    if (request.isLast === true) fields.push("connection: close\r\n");
     this.#socket.write(
-      `${question.method ?? "GET"} ${question.path} HTTP/1.1\r\nhost: ${question.host}\r\n${fields.join("")}\r\n`,
+      `${request.method ?? "GET"} ${request.path} HTTP/1.1\r\nhost: ${request.host}\r\n${fields.join("")}\r\n`,
     );
     const deadline = Date.now() + this.#timeoutMs;
     const head = await this.#readHead(deadline);
@@ -150,9 +150,9 @@ export class HttpConnection {
   }
 
   #take(bytes: number): Buffer {
-    const taken = Buffer.from(this.#received.subarray(0, bytes));
+    const chunk = Buffer.from(this.#received.subarray(0, bytes));
     this.#received = this.#received.subarray(bytes);
-    return taken;
+    return chunk;
   }
 
   /** Waits until `found` gives an index, and gives it. */
@@ -163,7 +163,7 @@ export class HttpConnection {
       if (this.#failure !== undefined) throw this.#failure;
       if (this.#hasEnded)
         throw new TrafficError("closed", "connection closed before the answer's end");
-      if (this.#received.length > ANSWER_BYTES_MAX)
+      if (this.#received.length > RESPONSE_BYTES_MAX)
         throw new TrafficError("garbage", "answer too long");
       const left = deadline - Date.now();
       if (left <= 0) throw new TrafficError("timeout", "no answer in time");
@@ -179,14 +179,14 @@ export class HttpConnection {
 }
 
 /** A request on a connection of its own. */
-export async function askOnce(
+export async function requestOnce(
   target: HttpTarget,
-  question: HttpQuestion,
+  request: HttpRequest,
   timeoutMs = 5_000,
 ): Promise<HttpReply> {
   const connection = await HttpConnection.open(target, timeoutMs);
   try {
-    return await connection.ask({ ...question, isLast: true });
+    return await connection.send({ ...request, isLast: true });
   } finally {
     connection.close();
   }

@@ -40,7 +40,7 @@ export const UID = {
   /** Runs the forwarders and the router's resolver: a process of no workload. */
   bystander: 62020,
   /** What nobody declared: another user on a host, who must be nobody else. */
-  stranger: 62030,
+  otherUser: 62030,
 } as const;
 
 export const HOSTS: readonly DemoHost[] = [

@@ -24,7 +24,7 @@ export interface LoadCounts {
 export class Load {
   readonly counts: LoadCounts = { keptAlive: 0, fresh: 0, echoed: 0, failures: {}, versions: {} };
   readonly #config: LoadConfig;
-  #kept: HttpConnection | undefined;
+  #keepAlive: HttpConnection | undefined;
   #isStopped = false;
 
   constructor(config: LoadConfig) {
@@ -32,33 +32,33 @@ export class Load {
   }
 
   async run(): Promise<void> {
-    await Promise.all([this.#askKeptAlive(), this.#askFresh(), this.#echo()]);
+    await Promise.all([this.#runKeepAlive(), this.#runFresh(), this.#echo()]);
   }
 
   stop(): void {
     this.#isStopped = true;
   }
 
-  async #askKeptAlive(): Promise<void> {
+  async #runKeepAlive(): Promise<void> {
     await this.#paced(2_000 / this.#config.rate, async () => {
-      this.#kept ??= await HttpConnection.open(this.#config.page, this.#config.timeoutMs);
+      this.#keepAlive ??= await HttpConnection.open(this.#config.page, this.#config.timeoutMs);
       try {
-        const reply = await this.#kept.ask({ path: "/productpage", host: this.#authority() });
+        const reply = await this.#keepAlive.send({ path: "/productpage", host: this.#authority() });
         if (this.#isWhole(reply)) this.counts.keptAlive += 1;
       } finally {
         // A server may close an idle connection in order; that is not a failure, but it is not usable either.
-        if (!this.#kept.isUsable) this.#kept = undefined;
+        if (!this.#keepAlive.isUsable) this.#keepAlive = undefined;
       }
     });
-    this.#kept?.close();
+    this.#keepAlive?.close();
   }
 
-  async #askFresh(): Promise<void> {
+  async #runFresh(): Promise<void> {
     await this.#paced(2_000 / this.#config.rate, async () => {
       const connection = await HttpConnection.open(this.#config.page, this.#config.timeoutMs);
       try {
-        const question = { path: "/productpage", host: this.#authority(), isLast: true };
-        if (this.#isWhole(await connection.ask(question))) this.counts.fresh += 1;
+        const request = { path: "/productpage", host: this.#authority(), isLast: true };
+        if (this.#isWhole(await connection.send(request))) this.counts.fresh += 1;
       } finally {
         connection.close();
       }
@@ -81,14 +81,14 @@ export class Load {
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     const socket = connect(this.#config.echo);
     let expected = "";
-    let heard = "";
+    let received = "";
     const timer = setInterval(() => {
       if (this.#isStopped) {
         socket.destroy();
         resolve();
-      } else if (heard === expected) {
+      } else if (received === expected) {
         expected = `line ${this.counts.echoed}\n`;
-        heard = "";
+        received = "";
         socket.write(expected);
       } else if (Date.now() - lastSent > this.#config.timeoutMs) {
         socket.destroy();
@@ -97,8 +97,8 @@ export class Load {
     }, 5_000 / this.#config.rate);
     let lastSent = Date.now();
     socket.on("data", (bytes) => {
-      heard += bytes.toString("latin1");
-      if (heard !== expected) return;
+      received += bytes.toString("latin1");
+      if (received !== expected) return;
       this.counts.echoed += 1;
       lastSent = Date.now();
     });
@@ -156,12 +156,12 @@ const causeIn = (body: string): string => {
 const pause = (forMs: number): Promise<void> =>
   new Promise((resolve) => setTimeout(resolve, Math.max(0, forMs)));
 
-export const TELLS_EVERY_MS = 250;
+export const REPORT_INTERVAL_MS = 250;
 
 /** As a process of its own inside a host: its counts as JSON lines, until SIGTERM. */
 export async function serveLoad(config: LoadConfig): Promise<void> {
   const load = new Load(config);
-  const timer = setInterval(() => console.log(JSON.stringify(load.counts)), TELLS_EVERY_MS);
+  const timer = setInterval(() => console.log(JSON.stringify(load.counts)), REPORT_INTERVAL_MS);
   process.once("SIGTERM", () => load.stop());
   await load.run();
   clearInterval(timer);

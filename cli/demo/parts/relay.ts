@@ -7,11 +7,11 @@ import { connect, createServer, type Socket } from "node:net";
 export async function serveRelay(routes: readonly string[]): Promise<void> {
   await Promise.all(routes.map(serveRoute));
   console.log("ready");
-  await untilTold();
+  await untilSigterm();
 }
 
 /** A part serves until it is ended. */
-export const untilTold = (): Promise<void> =>
+export const untilSigterm = (): Promise<void> =>
   new Promise((resolve) => process.once("SIGTERM", () => resolve()));
 
 function serveRoute(route: string): Promise<void> {
@@ -20,8 +20,8 @@ function serveRoute(route: string): Promise<void> {
   const host = target.slice(0, colon);
   const port = Number(target.slice(colon + 1));
   rmSync(path, { force: true });
-  const server = createServer({ allowHalfOpen: true, pauseOnConnect: false }, (near) =>
-    join(near, connect({ host, port, allowHalfOpen: true })),
+  const server = createServer({ allowHalfOpen: true, pauseOnConnect: false }, (downstream) =>
+    join(downstream, connect({ host, port, allowHalfOpen: true })),
   );
   return new Promise((resolve, reject) => {
     server.on("error", reject);
@@ -30,10 +30,10 @@ function serveRoute(route: string): Promise<void> {
 }
 
 /** Bytes both ways, half-close kept; a broken side breaks the other. */
-export function join(near: Socket, far: Socket): void {
+export function join(downstream: Socket, upstream: Socket): void {
   for (const [from, to] of [
-    [near, far],
-    [far, near],
+    [downstream, upstream],
+    [upstream, downstream],
   ] as const) {
     from.on("error", () => {
       from.destroy();

@@ -5,7 +5,7 @@ import { createServer as createWebServer } from "node:http";
 import { createServer } from "node:net";
 import { type Answer, decode, encode, type Question } from "dns-packet";
 import { ORDINARY_NAME } from "./layout.ts";
-import { untilTold } from "./relay.ts";
+import { untilSigterm } from "./relay.ts";
 
 /** One host's view: the site is at the router's address that faces it. */
 export interface ResolverConfig {
@@ -20,15 +20,15 @@ export async function serveResolver({ addresses }: ResolverConfig): Promise<void
   });
   await new Promise<void>((resolve) => site.listen(80, "0.0.0.0", resolve));
   console.log("ready");
-  await untilTold();
+  await untilSigterm();
 }
 
 function listenUdp(address: string): Promise<void> {
   const socket = createSocket("udp4");
   socket.on("error", (cause) => console.error(`resolver: ${cause.message}`));
   socket.on("message", (query, from) => {
-    const answer = answerTo(query, address);
-    if (answer !== undefined) socket.send(answer, from.port, from.address);
+    const response = responseTo(query, address);
+    if (response !== undefined) socket.send(response, from.port, from.address);
   });
   return new Promise((resolve) => socket.bind(53, address, () => resolve()));
 }
@@ -40,11 +40,11 @@ function listenTcp(address: string): Promise<void> {
     socket.on("data", (bytes: Buffer) => {
       waiting = Buffer.concat([waiting, bytes]);
       if (waiting.length < 2 || waiting.length < 2 + waiting.readUInt16BE(0)) return;
-      const answer = answerTo(waiting.subarray(2, 2 + waiting.readUInt16BE(0)), address);
-      if (answer === undefined) return void socket.destroy();
-      const framed = Buffer.alloc(2 + answer.length);
-      framed.writeUInt16BE(answer.length, 0);
-      framed.set(answer, 2);
+      const response = responseTo(waiting.subarray(2, 2 + waiting.readUInt16BE(0)), address);
+      if (response === undefined) return void socket.destroy();
+      const framed = Buffer.alloc(2 + response.length);
+      framed.writeUInt16BE(response.length, 0);
+      framed.set(response, 2);
       socket.end(framed);
     });
   });
@@ -54,7 +54,7 @@ function listenTcp(address: string): Promise<void> {
 const NXDOMAIN = 3;
 const AUTHORITATIVE = 0x0400;
 
-function answerTo(query: Uint8Array, address: string): Buffer | undefined {
+function responseTo(query: Uint8Array, address: string): Buffer | undefined {
   try {
     const { id = 0, questions = [] } = decode(Buffer.from(query));
     const [question] = questions as readonly Question[];

@@ -8,11 +8,11 @@ import { CommandFailure, usage } from "../../base/failure.ts";
 import { INPUT_BYTES_MAX, readBounded } from "./input.ts";
 
 /** A server without a leader answers after 7 s. */
-const ANSWER_TIMEOUT_MS = 30_000;
+const RESPONSE_TIMEOUT_MS = 30_000;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-export interface ConsulAnswer {
+export interface ConsulResponse {
   readonly status: number;
   readonly text: string;
   /** ACLs removed results. Consul reports this since 1.11, and only to a request with a token. */
@@ -30,8 +30,8 @@ export class ConsulHttp {
     const given = env["CONSUL_HTTP_ADDR"] || "127.0.0.1:8500";
     const isUnix = given.startsWith("unix://");
     const url = isUnix ? undefined : urlOf(given);
-    const isAsked = /^(?:1|t|true)$/i.test(env["CONSUL_HTTP_SSL"] ?? "");
-    this.#isTls = url !== undefined && (url.protocol === "https:" || isAsked);
+    const isTlsForced = /^(?:1|t|true)$/i.test(env["CONSUL_HTTP_SSL"] ?? "");
+    this.#isTls = url !== undefined && (url.protocol === "https:" || isTlsForced);
     this.address = url === undefined ? given : `${this.#isTls ? "https" : "http"}://${url.host}`;
     const token = tokenOf(env);
     this.hasToken = token !== "";
@@ -49,7 +49,7 @@ export class ConsulHttp {
   }
 
   /** Resolves for every status. Rejects with CommandFailure when no whole answer arrives. */
-  get(path: string): Promise<ConsulAnswer> {
+  get(path: string): Promise<ConsulResponse> {
     return new Promise((resolve, reject) => {
       const fail = (why: string): void => {
         clearTimeout(timer);
@@ -80,7 +80,7 @@ export class ConsulHttp {
           });
         });
       });
-      const timer = setTimeout(() => fail("no answer in time"), ANSWER_TIMEOUT_MS);
+      const timer = setTimeout(() => fail("no answer in time"), RESPONSE_TIMEOUT_MS);
       outgoing.on("error", (error) => fail(error.message));
       outgoing.end();
     });

@@ -60,8 +60,8 @@ export class Entries {
   constructor({ entries, namespace, partition }: ConsulInput, losses: Loss[]) {
     this.#namespace = namespace || "default";
     this.#partition = partition || "default";
-    for (const { value, place } of entries) {
-      const entry = new Fields(value, { place, entry: "", losses });
+    for (const { value, location } of entries) {
+      const entry = new Fields(value, { location, entry: "", losses });
       this.#all.push(entry);
       entry.skip("CreateIndex", "ModifyIndex", "Hash", "Status");
       if (entry.has("Kind") || !entry.has("DestinationName")) this.#add(entry);
@@ -112,14 +112,14 @@ export class Entries {
     else if (kind === "service-intentions" && namespace === "*" && this.isHere("", partition))
       this.ofAllNamespaces.push(entry);
     else if (!this.isHere(isGlobal ? "" : namespace, partition)) entry.lose("", ELSEWHERE);
-    else this.#keep(kind, name, entry);
+    else this.#index(kind, name, entry);
   }
 
-  #keep(kind: string, name: string, entry: Fields): void {
+  #index(kind: string, name: string, entry: Fields): void {
     const known = this.#byKind.get(kind) ?? new Map<string, Fields>();
     const first = known.get(name)?.origin;
     if (first !== undefined)
-      entry.fail("", `is also in ${first.place ?? "Consul"}`, "keep the one that Consul holds");
+      entry.fail("", `is also in ${first.location ?? "Consul"}`, "keep the one that Consul holds");
     this.#byKind.set(kind, known.set(name, entry));
   }
 }

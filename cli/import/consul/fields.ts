@@ -10,7 +10,7 @@ const DEPTH_MAX = 32;
 
 /** Shared by all objects of one entry. */
 export interface Origin {
-  readonly place: string | undefined;
+  readonly location: string | undefined;
   entry: string;
   readonly losses: Loss[];
 }
@@ -41,10 +41,10 @@ export class Fields {
     return this.#text(name, this.take(name) ?? "");
   }
 
-  oneOf<const T extends string>(name: string, words: readonly T[]): T {
+  oneOf<const T extends string>(name: string, choices: readonly T[]): T {
     const given = this.text(name).toLowerCase();
-    const known = words.filter((word) => word !== "").join(", ");
-    return words.find((word) => word === given) ?? this.fail(name, `must be one of ${known}`);
+    const known = choices.filter((choice) => choice !== "").join(", ");
+    return choices.find((choice) => choice === given) ?? this.fail(name, `must be one of ${known}`);
   }
 
   flag(name: string): boolean {
@@ -113,7 +113,7 @@ export class Fields {
 
   /** Lists the field, or with "" this object. The fields below it need no lines of their own. */
   lose(name: string, advice: Advice): void {
-    this.tell(name, advice);
+    this.report(name, advice);
     for (const key of name === "" ? this.#given.keys() : [fieldKey(name)]) {
       this.#read.add(key);
       this.#children.delete(key);
@@ -121,9 +121,9 @@ export class Fields {
   }
 
   /** Lists the field, and leaves it open to further reading. */
-  tell(name: string, [effect, reason, next]: Advice): void {
-    const { place, entry, losses } = this.origin;
-    const where = place === undefined ? {} : { place };
+  report(name: string, [effect, reason, next]: Advice): void {
+    const { location, entry, losses } = this.origin;
+    const where = location === undefined ? {} : { location };
     losses.push({ effect, ...where, entry, path: this.#pathOf(name), reason, next });
   }
 
@@ -140,8 +140,8 @@ export class Fields {
   }
 
   fail(name: string, reason: string, next = "correct the entry, and import again"): never {
-    const { place, entry } = this.origin;
-    const where = [place, entry, this.#pathOf(name)].filter(Boolean).join(": ");
+    const { location, entry } = this.origin;
+    const where = [location, entry, this.#pathOf(name)].filter(Boolean).join(": ");
     throw new CommandFailure(`${where} ${reason}`, next);
   }
 

@@ -14,7 +14,7 @@ export type Verdict = "allow" | "deny";
 /** A config entry, or an intention as `/v1/connect/intentions` lists it. */
 export interface RawEntry {
   readonly value: unknown;
-  readonly place?: string;
+  readonly location?: string;
 }
 
 export interface Upstream {
@@ -31,7 +31,7 @@ export interface Registered {
   /** It has a sidecar, or is Connect-native. */
   readonly isMeshed: boolean;
   /** A sidecar's registration has its own public listener, or an Envoy extension that may refuse calls. */
-  readonly isGuarded: boolean;
+  readonly isProtected: boolean;
   readonly upstreams: readonly Upstream[];
 }
 
@@ -58,11 +58,13 @@ export async function readEntryFiles(
   const entries: RawEntry[][] = [];
   const losses: Loss[] = [];
   for (const file of paths.flatMap((path) => filesOf(path, losses))) {
-    const place = file === "-" ? "stdin" : file;
+    const location = file === "-" ? "stdin" : file;
     const text = file === "-" ? await readStdin() : readBounded(file);
-    const values = [parse(text.replace(/^\ufeff/, ""), place)].flat();
-    const found = values.flatMap((one) => unwrap(one, { place, entry: "agent", losses }, verdict));
-    entries.push(found.map((value) => ({ value, place })));
+    const values = [parse(text.replace(/^\ufeff/, ""), location)].flat();
+    const found = values.flatMap((one) =>
+      unwrap(one, { location, entry: "agent", losses }, verdict),
+    );
+    entries.push(found.map((value) => ({ value, location })));
   }
   return { entries: entries.flat(), losses };
 }
@@ -98,27 +100,30 @@ export function readBounded(file: string): string {
 
 const FROM_CONSUL = "import from the Consul that holds the entries: run the command without -f";
 
-function parse(text: string, place: string): unknown {
-  if (/^\s*(?:apiVersion:|"apiVersion"\s*:)/m.test(text) || /\.ya?ml$/i.test(place))
-    throw new CommandFailure(`${place}: YAML and Kubernetes resources are not read`, FROM_CONSUL);
-  if (/^\s*[[{]/.test(text)) return parseJson(text, place);
+function parse(text: string, location: string): unknown {
+  if (/^\s*(?:apiVersion:|"apiVersion"\s*:)/m.test(text) || /\.ya?ml$/i.test(location))
+    throw new CommandFailure(
+      `${location}: YAML and Kubernetes resources are not read`,
+      FROM_CONSUL,
+    );
+  if (/^\s*[[{]/.test(text)) return parseJson(text, location);
   const parsed = parseHcl(text);
   if (parsed.ok) return parsed.value;
   const { line, reason } = parsed.error;
   throw new CommandFailure(
-    `${place}:${line}: cannot parse HCL: ${reason}`,
+    `${location}:${line}: cannot parse HCL: ${reason}`,
     `correct the file, or ${FROM_CONSUL}`,
   );
 }
 
 /** Rejects a repeated key, of which JSON.parse would drop the first value. */
-function parseJson(text: string, place: string): unknown {
+function parseJson(text: string, location: string): unknown {
   let value: unknown;
   try {
     value = JSON.parse(text);
   } catch {
     // The parser's message may quote a private key.
-    throw new CommandFailure(`${place} is not valid JSON`, "find the place with `jq . FILE`");
+    throw new CommandFailure(`${location} is not valid JSON`, "find the place with `jq . FILE`");
   }
   const open: Set<unknown>[] = [];
   for (const token of text.matchAll(/("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[{}]/g)) {
@@ -129,7 +134,7 @@ function parseJson(text: string, place: string): unknown {
     const key: unknown = JSON.parse(quoted);
     if (open.at(-1)?.has(key)) {
       const line = text.slice(0, token.index).split("\n").length;
-      throw new CommandFailure(`${place}:${line}: a key is given twice`, "merge the two values");
+      throw new CommandFailure(`${location}:${line}: a key is given twice`, "merge the two values");
     }
     open.at(-1)?.add(key);
   }
@@ -142,8 +147,8 @@ function unwrap(value: unknown, origin: Origin, verdict: Verdict): unknown[] {
   const agent = new Fields(value, origin);
   const stated =
     agent.text("default_intention_policy") || agent.child("acl").text("default_policy");
-  if (stated === "deny" && verdict === "allow") agent.tell("", DENIES_BY_DEFAULT);
-  if (Object.keys(value).length > 1) agent.tell("", OTHER_SETTINGS);
+  if (stated === "deny" && verdict === "allow") agent.report("", DENIES_BY_DEFAULT);
+  if (Object.keys(value).length > 1) agent.report("", OTHER_SETTINGS);
   return agent.children("config_entries").flatMap((block) => {
     const entries = [block.take("bootstrap") ?? []].flat();
     block.loseRest();

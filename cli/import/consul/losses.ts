@@ -9,7 +9,7 @@ export type Effect = (typeof EFFECTS)[number];
 export interface Loss {
   readonly effect: Effect;
   /** The file, if the entry came from one. */
-  readonly place?: string;
+  readonly location?: string;
   /** `KIND/NAME` of the config entry, or another subject. */
   readonly entry: string;
   /** Such as `Routes[0].Destination.IdleTimeout`. Empty: the whole entry. */

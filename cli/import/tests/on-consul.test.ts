@@ -8,7 +8,7 @@ import type { VirtualServiceSpec } from "../../../agent/api/networking/virtual-s
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../../test/support/hosts/hosts.ts";
 import {
-  judgeOf,
+  authorizerOf,
   l4Intentions,
   runImport,
   SERVICES,
@@ -56,7 +56,7 @@ test.each(isFull ? ["allow", "deny"] : [])(
     const compare = async (intentions: readonly object[]): Promise<void> => {
       const made = await Promise.all(
         intentions.map((one) =>
-          consul.ask<{ ID: string }>("POST", "/v1/connect/intentions", {
+          consul.request<{ ID: string }>("POST", "/v1/connect/intentions", {
             ...one,
             SourceType: "consul",
           }),
@@ -64,10 +64,10 @@ test.each(isFull ? ["allow", "deny"] : [])(
       );
       try {
         const { resources, err } = await runImport([], { env: envOf(consul) });
-        const admits = judgeOf(resources, SERVICES);
+        const admits = authorizerOf(resources, SERVICES);
         for (const [source, to] of PAIRS) {
           const path = `/v1/connect/intentions/check?source=${source}&destination=${to}`;
-          const { Allowed } = await consul.ask<{ Allowed: boolean }>("GET", path);
+          const { Allowed } = await consul.request<{ Allowed: boolean }>("GET", path);
           // The one listed loss: sidecars deny such a pair, although the check allows it.
           const isListed = verdict === "allow" && err.includes(`about ${source} => ${to},`);
           if (!(isListed && Allowed))
@@ -75,7 +75,7 @@ test.each(isFull ? ["allow", "deny"] : [])(
         }
       } finally {
         await Promise.all(
-          made.map(({ ID }) => consul.ask("DELETE", `/v1/connect/intentions/${ID}`)),
+          made.map(({ ID }) => consul.request("DELETE", `/v1/connect/intentions/${ID}`)),
         );
       }
     };
@@ -183,7 +183,7 @@ function routesIn({ StartNode, Nodes, Targets }: Chain): string[][] {
 
 if (isFull)
   test("routes end where Consul's discovery chain does, from its API and from the same files", async () => {
-    for (const entry of CHAIN) await open.ask("PUT", "/v1/config", entry);
+    for (const entry of CHAIN) await open.request("PUT", "/v1/config", entry);
     const hcl = file("shop.hcl", SPLITTER);
     const write = [consulExecutable(), "config", "write", `-http-addr=${open.url}`, hcl];
     expect(await Bun.spawn(write, { stdout: "ignore" }).exited).toBe(0);
@@ -195,7 +195,7 @@ if (isFull)
     expect(rules(filed)).toEqual(rules(live));
     expect(live.exitCode).toBe(0);
     for (const name of ["front", "shop", "old", "alias"]) {
-      const found = await open.ask<{ Chain: Chain }>("GET", `/v1/discovery-chain/${name}`);
+      const found = await open.request<{ Chain: Chain }>("GET", `/v1/discovery-chain/${name}`);
       const written = live.resources.find(
         ({ kind, metadata }) => kind === "VirtualService" && metadata.name === `consul-${name}`,
       )?.spec as VirtualServiceSpec;
@@ -211,7 +211,7 @@ if (isFull)
 if (isFull)
   test("a service with a sidecar needs an identity, and its upstreams on localhost are listed", async () => {
     const upstreams = [{ DestinationName: "db", LocalBindPort: 9191 }];
-    await open.ask("PUT", "/v1/catalog/register", {
+    await open.request("PUT", "/v1/catalog/register", {
       ...{ Node: "vm", Address: "10.0.0.9" },
       Service: {
         ...{ Kind: "connect-proxy", Service: "web-sidecar-proxy", Port: 21_000 },
@@ -220,7 +220,7 @@ if (isFull)
     });
     const { resources, err } = await runImport([], { env: envOf(open) });
     expect(err).toContain("no agent listens on localhost:9191 for the upstream db");
-    const admits = judgeOf(resources, ["web", "plain"]);
+    const admits = authorizerOf(resources, ["web", "plain"]);
     expect([admits("db", "web"), admits(undefined, "web")]).toEqual([true, false]);
     expect(admits(undefined, "plain")).toBe(true);
   });
@@ -229,7 +229,7 @@ if (isFull)
   test("a sidecar's own listener closes its service, and an upstream in another datacenter is not called local", async () => {
     const Upstreams = [{ DestinationName: "db", Datacenter: "far", LocalBindPort: 9192 }];
     const Config = { envoy_public_listener_json: "{}" };
-    await open.ask("PUT", "/v1/catalog/register", {
+    await open.request("PUT", "/v1/catalog/register", {
       ...{ Node: "vm", Address: "10.0.0.9" },
       Service: {
         ...{ Kind: "connect-proxy", Service: "pay-sidecar-proxy", Port: 21_001 },
@@ -237,14 +237,14 @@ if (isFull)
       },
     });
     const { resources, lost } = await runImport([], { env: envOf(open) });
-    expect(judgeOf(resources, ["pay"])("web", "pay")).toBe(false);
+    expect(authorizerOf(resources, ["pay"])("web", "pay")).toBe(false);
     expect(lost).toEqual(expect.arrayContaining(["refuses sidecar/pay", "refuses service/pay"]));
   });
 
 if (isFull)
   test("every setting of a sidecar's registration is listed", async () => {
     const Config = { limits: { max_connections: 5 }, connect_timeout_ms: 100, envoy_odd: "x" };
-    await open.ask("PUT", "/v1/agent/service/register", {
+    await open.request("PUT", "/v1/agent/service/register", {
       ...{ Kind: "connect-proxy", Name: "cart-sidecar-proxy", Port: 21_002 },
       Weights: { Passing: 3, Warning: 1 },
       Proxy: {
@@ -256,7 +256,7 @@ if (isFull)
       },
     });
     await eventually("Consul's catalog has the sidecar", async () =>
-      JSON.stringify(await open.ask("GET", "/v1/catalog/services")).includes("cart"),
+      JSON.stringify(await open.request("GET", "/v1/catalog/services")).includes("cart"),
     );
     const { lost } = await runImport([], { env: envOf(open) });
     expect(lost.filter((line) => line.includes("sidecar/cart"))).toEqual([

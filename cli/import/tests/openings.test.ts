@@ -3,7 +3,11 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { importEntries, judgeOf, runImport } from "../../../test/support/policy/imported-mesh.ts";
+import {
+  authorizerOf,
+  importEntries,
+  runImport,
+} from "../../../test/support/policy/imported-mesh.ts";
 
 const toDb = (...Sources: object[]) => ({ Kind: "service-intentions", Name: "db", Sources });
 const permitting = (Action: string, HTTP: object) => [
@@ -19,7 +23,7 @@ const DOOR = {
 test("the targets of routes and gateways get the default verdict under --scope services", async () => {
   const alias = { Kind: "service-resolver", Name: "alias", Redirect: { Service: "db" } };
   const { resources } = await importEntries([alias, DOOR], "deny", "--scope", "services");
-  const admits = judgeOf(resources, ["db", "api", "wiki"]);
+  const admits = authorizerOf(resources, ["db", "api", "wiki"]);
   expect(["db", "api", "wiki"].map((to) => admits("web", to))).toEqual([false, false, true]);
 });
 
@@ -40,7 +44,7 @@ test.each([
       permitting(action, http),
       action === "deny" ? "allow" : "deny",
     );
-    expect([judgeOf(resources, ["db"])("web", "db", call), exitCode]).toEqual([false, 1]);
+    expect([authorizerOf(resources, ["db"])("web", "db", call), exitCode]).toEqual([false, 1]);
   },
 );
 
@@ -48,10 +52,10 @@ test.each([{ PathRegex: ".*" }, { PathPrefix: "/.well-known/a%20b" }])(
   "%j translates exactly",
   async (http) => {
     const { resources, exitCode } = await importEntries(permitting("allow", http));
-    expect([judgeOf(resources, ["db"])("web", "db", get("/.well-known/a%20b")), exitCode]).toEqual([
-      true,
-      0,
-    ]);
+    expect([
+      authorizerOf(resources, ["db"])("web", "db", get("/.well-known/a%20b")),
+      exitCode,
+    ]).toEqual([true, 0]);
   },
 );
 

@@ -1,6 +1,6 @@
 // Imported resources in the real data path: they route and refuse as the config entries did.
 import { expect, test } from "bun:test";
-import { EdgeWorld, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
 import { DecisionHost, resourcesOf } from "../../../test/support/policy/decision-host.ts";
 import { importEntries } from "../../../test/support/policy/imported-mesh.ts";
 import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
@@ -28,17 +28,17 @@ spec: { hosts: [edge], serviceAccount: ${name}, process: { ${process} } }
 /** `web` and `batch` call, `door` is a gateway. Each app's service account is its Workload's name. */
 async function worldOf(entries: readonly object[], defaultPolicy = "deny") {
   const callers = `${caller("web")}${caller("batch")}${caller("door", "agent: true")}\n`;
-  const world = new EdgeWorld(callers, ["shop-v1", "shop-v2", "admin"]);
+  const world = new GatewayMesh(callers, ["shop-v1", "shop-v2", "admin"]);
   const imported = await importEntries(entries, defaultPolicy);
   world.use([...world.resources, ...readAll(imported.out)]);
-  const ask = (source: string, service: string, request: string) =>
-    world.answerWithin(source, service, `${request}; host: ${service}`);
-  return { world, ask, lost: imported.lost };
+  const send = (source: string, service: string, request: string) =>
+    world.responseWithin(source, service, `${request}; host: ${service}`);
+  return { world, send, lost: imported.lost };
 }
 
 test("a router, a resolver and L7 intentions route and refuse together", async () => {
   const route = (HTTP: object, Destination: object) => ({ Match: { HTTP }, Destination });
-  const { world, ask } = await worldOf([
+  const { world, send } = await worldOf([
     HTTP,
     SHOP,
     { Kind: "service-resolver", Name: "store", Redirect: { Service: "shop" } },
@@ -65,25 +65,25 @@ test("a router, a resolver and L7 intentions route and refuse together", async (
     }),
     intentions("admin", allow("batch")),
   ]);
-  expect(ask("web", "shop", "GET /cart")).toBe("200 shop-v1");
-  expect(ask("web", "store.default.mesh", "GET /")).toBe("200 shop-v1");
-  expect(ask("web", "shop", "GET /; x-ring: 1x0")).toBe("200 shop-v2");
-  expect(ask("web", "shop", "GET /; x-ring: 1.0")).toBe("200 shop-v1");
-  expect(ask("web", "shop", "GET /?tagged")).toBe("503");
-  expect(ask("web", "shop", "DELETE /carts")).toBe("403");
-  expect(ask("web", "shop", "DELETE /x/../cart")).toBe("403");
-  expect(ask("web", "shop", "DELETE /other")).toBe("200 shop-v1");
-  expect(ask("batch", "shop", "GET /")).toBe("403");
+  expect(send("web", "shop", "GET /cart")).toBe("200 shop-v1");
+  expect(send("web", "store.default.mesh", "GET /")).toBe("200 shop-v1");
+  expect(send("web", "shop", "GET /; x-ring: 1x0")).toBe("200 shop-v2");
+  expect(send("web", "shop", "GET /; x-ring: 1.0")).toBe("200 shop-v1");
+  expect(send("web", "shop", "GET /?tagged")).toBe("503");
+  expect(send("web", "shop", "DELETE /carts")).toBe("403");
+  expect(send("web", "shop", "DELETE /x/../cart")).toBe("403");
+  expect(send("web", "shop", "DELETE /other")).toBe("200 shop-v1");
+  expect(send("batch", "shop", "GET /")).toBe("403");
   // The intentions of the final destination decide.
-  expect(ask("web", "shop", "GET /admin/users")).toBe("403");
-  expect(ask("batch", "shop", "PUT /admin/users")).toBe("200 admin");
+  expect(send("web", "shop", "GET /admin/users")).toBe("403");
+  expect(send("batch", "shop", "PUT /admin/users")).toBe("200 admin");
   expect(world.reached.at(-1)?.text).toMatch(/^PUT \/users HTTP[\s\S]*x-by: router/);
 });
 
 test("a splitter shares requests, and only a route that asks for retries repeats one", async () => {
   const Splits = [{ Weight: 75 }, { Weight: 25, ServiceSubset: "v2" }];
   const Destination = { Service: "admin", RetryOnStatusCodes: [503] };
-  const { world, ask } = await worldOf(
+  const { world, send } = await worldOf(
     [
       ...[HTTP, SHOP, { Kind: "service-splitter", Name: "shop", Splits }],
       {
@@ -94,13 +94,13 @@ test("a splitter shares requests, and only a route that asks for retries repeats
     ],
     "allow",
   );
-  const canary = Array.from({ length: 200 }, () => ask("web", "shop", "GET /")).filter(
-    (answer) => answer === "200 shop-v2",
+  const canary = Array.from({ length: 200 }, () => send("web", "shop", "GET /")).filter(
+    (response) => response === "200 shop-v2",
   );
   expect(Math.abs(canary.length - 50)).toBeLessThan(20);
   const tries = (path: string): number => {
     world.reached.length = 0;
-    ask("web", "shop", `GET ${path}?status=503`);
+    send("web", "shop", `GET ${path}?status=503`);
     return world.reached.length;
   };
   expect([tries("/r"), tries("/")]).toEqual([2, 1]);
@@ -108,20 +108,23 @@ test("a splitter shares requests, and only a route that asks for retries repeats
 
 test("a redirect to another datacenter fails, and never reaches the local service", async () => {
   const Redirect = { Service: "admin", Datacenter: "dc2" };
-  const { ask, lost } = await worldOf(
+  const { send, lost } = await worldOf(
     [{ Kind: "service-resolver", Name: "admin", Redirect }],
     "allow",
   );
-  expect(ask("web", "admin", "GET /")).toBe("503");
+  expect(send("web", "admin", "GET /")).toBe("503");
   expect(lost).toContain("refuses service-resolver/admin Redirect");
 });
 
 test("a rate limit of a route replaces that of the instance", async () => {
   const Routes = [{ PathPrefix: "/bulk", RequestsPerSecond: 100 }];
   const RateLimits = { InstanceLevel: { RequestsPerSecond: 1, Routes } };
-  const { ask } = await worldOf([{ Kind: "service-defaults", Name: "admin", RateLimits }], "allow");
-  const answers = ["/", "/", "/bulk"].map((path) => ask("web", "admin", `GET ${path}`));
-  expect(answers).toEqual(["200 admin", "429", "200 admin"]);
+  const { send } = await worldOf(
+    [{ Kind: "service-defaults", Name: "admin", RateLimits }],
+    "allow",
+  );
+  const responses = ["/", "/", "/bulk"].map((path) => send("web", "admin", `GET ${path}`));
+  expect(responses).toEqual(["200 admin", "429", "200 admin"]);
 });
 
 test("an ingress gateway serves its hosts as a source of intentions, also under default deny", async () => {
@@ -135,12 +138,12 @@ test("an ingress gateway serves its hosts as a source of intentions, also under 
     ...[HTTP, SHOP, intentions("shop", allow("door"))],
     { Kind: "ingress-gateway", Name: "door", Listeners },
   ]);
-  expect(world.answer("GET /; host: shop.example.com:8080", 8080)).toBe("200 shop-v1");
-  expect(world.answer("GET /; host: shop.example.com", 8443, "shop.example.com")).toBe(
+  expect(world.response("GET /; host: shop.example.com:8080", 8080)).toBe("200 shop-v1");
+  expect(world.response("GET /; host: shop.example.com", 8443, "shop.example.com")).toBe(
     "200 shop-v1",
   );
-  expect(world.answer("GET /; host: admin.ingress.consul", 8080)).toBe("403");
-  expect(world.answer("GET /; host: other.example.com", 8080)).toBe("404");
+  expect(world.response("GET /; host: admin.ingress.consul", 8080)).toBe("403");
+  expect(world.response("GET /; host: other.example.com", 8080)).toBe("404");
 });
 
 test("an API gateway prefers the longest path, and closes what a token protected", async () => {
@@ -166,7 +169,7 @@ test("an API gateway prefers the longest path, and closes what a token protected
     { Kind: "tcp-route", Name: "raw", Parents: [{ Name: "door" }], Services: [{ Name: "admin" }] },
   ]);
   const get = (path: string, port = 8080, host = "a.example.com") =>
-    world.answer(`GET ${path}; host: ${host}`, port);
+    world.response(`GET ${path}; host: ${host}`, port);
   expect([get("/"), get("/admin"), get("/secret")]).toEqual(["200 shop-v1", "200 admin", "403"]);
   expect(get("/", 8080, "b.example.org")).toBe("404");
   expect([get("/", 8081), get("/", 8082)]).toEqual(["nobody listens", "200 admin"]);
@@ -215,17 +218,17 @@ test("an intention with a JWT requirement admits only its source with a matching
     },
   ]);
   const host = new DecisionHost([...(await resourcesOf("")), ...resources]);
-  const ask = async (from: string, path: string, role?: string, by = signer) => {
+  const send = async (from: string, path: string, role?: string, by = signer) => {
     const token =
       role && `; authorization: Bearer ${await by.sign({ iss: "okta", perms: { role } })}`;
     const row = { caller: from, request: `GET ${path}${token ?? ""}`, port: "", token: "-" };
-    return host.answerTo(row as never, { tokens: new Map() } as never);
+    return host.outcomeOf(row as never, { tokens: new Map() } as never);
   };
-  expect(await ask("default/web", "/admin", "admin")).toBe("200");
-  expect(await ask("default/web", "/", "user")).toBe("200");
-  expect(await ask("default/web", "/admin", "user")).toBe("403");
-  expect(await ask("default/web", "/")).toBe("403");
-  expect(await ask("default/web", "/admin", "admin", forger)).toBe("401");
+  expect(await send("default/web", "/admin", "admin")).toBe("200");
+  expect(await send("default/web", "/", "user")).toBe("200");
+  expect(await send("default/web", "/admin", "user")).toBe("403");
+  expect(await send("default/web", "/")).toBe("403");
+  expect(await send("default/web", "/admin", "admin", forger)).toBe("401");
   for (const from of ["default/batch", "other/web", "plaintext"])
-    expect(await ask(from, "/admin", "admin")).toBe("403");
+    expect(await send(from, "/admin", "admin")).toBe("403");
 });

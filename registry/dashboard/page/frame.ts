@@ -6,19 +6,19 @@ import { Search } from "./search.ts";
 import { addressOf, addressWith, currentAddress, link } from "./ui/address.ts";
 import { h, setAttribute, setText, svg } from "./ui/dom.ts";
 import { nameOf } from "./ui/format.ts";
-import { Live, logOut, type Session } from "./ui/server.ts";
-import { type Found, nothing, type View, type ViewKind } from "./ui/view.ts";
+import { LiveConnection, logOut, type Session } from "./ui/server.ts";
+import { emptyState, type Found, type View, type ViewKind } from "./ui/view.ts";
 
 const UNKNOWN_VIEW: ViewKind = {
   path: "unknown",
   title: "No such view",
   about: "The link may be incomplete, or it may come from another version of the server.",
-  open: () => ({ element: nothing("Choose a view in the navigation.") }),
+  open: () => ({ element: emptyState("Choose a view in the navigation.") }),
 };
 
 export class Frame {
   readonly element: HTMLElement;
-  readonly #live: Live;
+  readonly #live: LiveConnection;
   readonly #over = new AbortController();
   readonly #sentence = h("p", { class: "sentence" });
   /** Speaks only when the mesh's health changes, not with every count in the sentence. */
@@ -36,7 +36,7 @@ export class Frame {
 
   constructor(session: Session, onOver: (reason?: string) => void) {
     const { signal } = this.#over;
-    this.#live = new Live(session, windowOf(currentAddress().params), {
+    this.#live = new LiveConnection(session, windowOf(currentAddress().params), {
       onView: (view) => this.#show(view),
       onLost: (isBlocked) => this.#lost(isBlocked),
       onLoggedOut: () => {
@@ -59,7 +59,7 @@ export class Frame {
     const kind = VIEWS.find((one) => one.path === path) ?? UNKNOWN_VIEW;
     if (kind === this.#open?.kind) {
       this.#open.view.showParams?.(params);
-      this.#ask();
+      this.#subscribe();
       return;
     }
     const before = this.#open;
@@ -82,13 +82,13 @@ export class Frame {
 
   /** A hidden tab updates only its title. */
   #showLive(): void {
-    this.#ask();
+    this.#subscribe();
     if (this.#last !== undefined && !document.hidden) this.#open?.view.showLive?.(this.#last);
   }
 
-  #ask(): void {
+  #subscribe(): void {
     const isResting = document.hidden || this.#open?.view.showLive === undefined;
-    this.#live.ask(windowOf(currentAddress().params), isResting);
+    this.#live.subscribe(windowOf(currentAddress().params), isResting);
   }
 
   #known(): Found[] {
@@ -107,7 +107,7 @@ export class Frame {
     return [...nodes, ...views];
   }
 
-  #say(text: string, health: string): void {
+  #setSummary(text: string, health: string): void {
     if (this.#sentence.getAttribute("data-health") !== health) setText(this.#spoken, text);
     setText(this.#sentence, text);
     setAttribute(this.#sentence, "data-health", health);
@@ -180,9 +180,9 @@ export class Frame {
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
     const { text, health } = sentenceOf(graph);
-    if (graph.notes.missing === undefined) this.#say(text, health);
+    if (graph.notes.missing === undefined) this.#setSummary(text, health);
     else
-      this.#say(
+      this.#setSummary(
         `${text}; a server's traffic is missing`,
         health === "failing" ? health : "degraded",
       );
@@ -201,8 +201,8 @@ export class Frame {
   #lost(isBlocked: boolean): void {
     this.element.classList.add("stale");
     const blocked = "No live updates: a proxy drops WebSockets, or too many pages are open";
-    const away = "The server does not answer; shown is what it said last";
-    this.#say(isBlocked ? blocked : away, "degraded");
+    const unreachable = "The server does not answer; shown is what it said last";
+    this.#setSummary(isBlocked ? blocked : unreachable, "degraded");
     setAttribute(this.#pulse, "data-health", "failing");
   }
 }

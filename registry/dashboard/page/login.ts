@@ -13,7 +13,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
     required: true,
     "aria-describedby": "told",
   });
-  const told = h("p", { id: "told", class: "told", role: "alert" }, reason);
+  const message = h("p", { id: "told", class: "told", role: "alert" }, reason);
   const button = h("button", { type: "submit", class: "primary" }, "Log in");
   const label = h("label", { for: "token" }, "Operator token");
   const form = h(
@@ -25,7 +25,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
     label,
     token,
     button,
-    told,
+    message,
     h(
       "p",
       { class: "notes" },
@@ -38,17 +38,17 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
     event.preventDefault();
     button.disabled = true;
     logIn(token.value).then(
-      (answer) => {
+      (result) => {
         button.disabled = false;
-        if (typeof answer !== "string") onSession(answer);
+        if (typeof result !== "string") onSession(result);
         else {
-          setText(told, answer);
+          setText(message, result);
           token.select();
         }
       },
       () => {
         button.disabled = false;
-        setText(told, "the server does not answer");
+        setText(message, "the server does not answer");
       },
     );
   });
@@ -56,7 +56,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
   providerName().then(
     (name) => {
       if (name === undefined) return;
-      label.before(providerButton(name, told));
+      label.before(providerButton(name, message));
       setText(label, "Or with an operator token");
       button.className = "primary second";
     },
@@ -65,7 +65,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
   return h("main", { class: "door" }, form);
 }
 
-function providerButton(name: string, told: HTMLElement): HTMLElement {
+function providerButton(name: string, message: HTMLElement): HTMLElement {
   const button = h(
     "button",
     { id: "provider", type: "button", class: "primary" },
@@ -73,8 +73,8 @@ function providerButton(name: string, told: HTMLElement): HTMLElement {
   );
   button.addEventListener("click", () => {
     visitProvider().then(
-      (refusal) => setText(told, refusal ?? ""),
-      () => setText(told, "the server does not answer"),
+      (refusal) => setText(message, refusal ?? ""),
+      () => setText(message, "the server does not answer"),
     );
   });
   return button;

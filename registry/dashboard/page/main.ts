@@ -1,7 +1,7 @@
 // The page: a login, then a live view of the mesh. It asks for nothing but what its own server serves.
 import { Frame } from "./frame.ts";
 import { loginForm } from "./login.ts";
-import { finishLogin, isForCli, pasteCard, takeAnswer } from "./provider-login.ts";
+import { finishLogin, isForCli, pasteCard, takeCallbackUrl } from "./provider-login.ts";
 import { type Session, session } from "./ui/server.ts";
 
 function start(): void {
@@ -13,12 +13,12 @@ function start(): void {
     frame.route();
   };
   const leave = (reason?: string): void => root.replaceChildren(loginForm(enter, reason));
-  const answer = takeAnswer();
-  if (answer !== undefined && isForCli(answer)) {
-    root.replaceChildren(pasteCard(answer));
+  const callbackUrl = takeCallbackUrl();
+  if (callbackUrl !== undefined && isForCli(callbackUrl)) {
+    root.replaceChildren(pasteCard(callbackUrl));
     return;
   }
-  (answer === undefined ? session() : finishLogin(answer)).then(
+  (callbackUrl === undefined ? session() : finishLogin(callbackUrl)).then(
     (found) => (typeof found === "object" ? enter(found) : leave(found)),
     () => leave("The server does not answer."),
   );

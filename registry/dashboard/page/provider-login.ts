@@ -11,8 +11,8 @@ const ADDRESS_KEY = "ironmesh-address";
 
 /** The provider's host name. Undefined: the mesh has none. */
 export async function providerName(): Promise<string | undefined> {
-  const answer = await fetch("/dashboard/oidc");
-  return answer.ok ? ((await answer.json()) as { readonly name?: string }).name : undefined;
+  const response = await fetch("/dashboard/oidc");
+  return response.ok ? ((await response.json()) as { readonly name?: string }).name : undefined;
 }
 
 /** Leaves the page for the provider's. Resolves to the server's refusal, if there is one. */
@@ -26,31 +26,31 @@ export async function visitProvider(): Promise<string | undefined> {
 }
 
 /** Replaces the provider's answer in the address bar by the address from before the login. Undefined: the page was not opened by one. */
-export function takeAnswer(): URL | undefined {
+export function takeCallbackUrl(): URL | undefined {
   if (location.pathname !== CALLBACK_PATH) return undefined;
-  const answer = new URL(location.href);
+  const callbackUrl = new URL(location.href);
   history.replaceState(null, "", `/dashboard/${sessionStorage.getItem(ADDRESS_KEY) ?? ""}`);
   sessionStorage.removeItem(ADDRESS_KEY);
-  return answer;
+  return callbackUrl;
 }
 
-export const isForCli = (answer: URL): boolean =>
-  answer.searchParams.get("state")?.startsWith(CLI_STATE_PREFIX) === true;
+export const isForCli = (callbackUrl: URL): boolean =>
+  callbackUrl.searchParams.get("state")?.startsWith(CLI_STATE_PREFIX) === true;
 
 /** The session, or the refusal. */
-export function finishLogin(answer: URL): Promise<Session | string> {
+export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   const handle = sessionStorage.getItem(HANDLE_KEY);
   sessionStorage.removeItem(HANDLE_KEY);
   if (handle === null) return Promise.resolve("This tab did not begin that login: log in again.");
-  return post<Session>("/dashboard/oidc/finish", { handle, answer: answer.href });
+  return post<Session>("/dashboard/oidc/finish", { handle, answer: callbackUrl.href });
 }
 
-export function pasteCard(answer: URL): HTMLElement {
-  const text = h("input", { id: "answer", readonly: true, value: answer.href });
+export function pasteCard(callbackUrl: URL): HTMLElement {
+  const text = h("input", { id: "answer", readonly: true, value: callbackUrl.href });
   const copy = h("button", { type: "button", class: "primary" }, "Copy");
   text.addEventListener("focus", () => text.select());
   copy.addEventListener("click", () => {
-    navigator.clipboard.writeText(answer.href).then(
+    navigator.clipboard.writeText(callbackUrl.href).then(
       () => copy.replaceChildren("Copied"),
       () => text.focus(),
     );

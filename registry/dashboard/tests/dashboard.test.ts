@@ -19,18 +19,18 @@ beforeAll(async () => {
 });
 afterAll(() => mesh.close());
 
-interface Answer {
+interface HttpResponse {
   readonly status: number;
   readonly fields: { readonly [name: string]: string | string[] | undefined };
   readonly text: string;
 }
 
-function ask(
+function send(
   method: string,
   path: string,
   fields: Record<string, string> = {},
   body = "",
-): Promise<Answer> {
+): Promise<HttpResponse> {
   const { url, trustBundle } = mesh.registry;
   return new Promise((resolve, reject) => {
     const outgoing = request(
@@ -54,17 +54,17 @@ function ask(
 
 const json = { "content-type": "application/json" };
 const logIn = (token: string, fields: Record<string, string> = { origin }) =>
-  ask("POST", "/dashboard/login", { ...json, ...fields }, JSON.stringify({ token }));
+  send("POST", "/dashboard/login", { ...json, ...fields }, JSON.stringify({ token }));
 
 interface LoggedIn {
   readonly cookie: string;
   readonly csrf: string;
 }
 async function loggedIn(): Promise<LoggedIn> {
-  const answer = await logIn(mesh.operatorToken);
-  expect(answer.status).toBe(200);
-  const [cookie = ""] = (answer.fields["set-cookie"]?.[0] ?? "").split(";");
-  return { cookie, csrf: (JSON.parse(answer.text) as { csrf: string }).csrf };
+  const response = await logIn(mesh.operatorToken);
+  expect(response.status).toBe(200);
+  const [cookie = ""] = (response.fields["set-cookie"]?.[0] ?? "").split(";");
+  return { cookie, csrf: (JSON.parse(response.text) as { csrf: string }).csrf };
 }
 
 describe("what is served", () => {
@@ -75,7 +75,7 @@ describe("what is served", () => {
       ["/dashboard/page.css", "text/css", "prefers-color-scheme"],
       ["/dashboard/icon.svg", "image/svg+xml", "<svg"],
     ] as const) {
-      const { status, fields, text } = await ask("GET", path);
+      const { status, fields, text } = await send("GET", path);
       expect(status).toBe(200);
       expect(fields["content-type"]).toStartWith(type);
       expect(text).toContain(part);
@@ -91,11 +91,11 @@ describe("what is served", () => {
   test("the policy names no other host and nothing inline, and the page needs neither", async () => {
     expect(CONTENT_SECURITY_POLICY).toStartWith("default-src 'none';");
     expect(CONTENT_SECURITY_POLICY).not.toMatch(/unsafe|https?:|\*|data:|blob:/);
-    const { text } = await ask("GET", "/dashboard/");
+    const { text } = await send("GET", "/dashboard/");
     expect(text).not.toMatch(
       /<style|style=|\son[a-z]+=|<script(?![^>]*\ssrc="\/dashboard\/)|https?:\/\//,
     );
-    const script = (await ask("GET", "/dashboard/page.js")).text;
+    const script = (await send("GET", "/dashboard/page.js")).text;
     expect(script).not.toMatch(
       /innerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function\(/,
     );
@@ -106,16 +106,16 @@ describe("what is served", () => {
   });
 
   test("an unchanged file is not sent again", async () => {
-    const first = await ask("GET", "/dashboard/page.js");
-    const again = await ask("GET", "/dashboard/page.js", {
+    const first = await send("GET", "/dashboard/page.js");
+    const again = await send("GET", "/dashboard/page.js", {
       "if-none-match": String(first.fields["etag"]),
     });
     expect(again).toMatchObject({ status: 304, text: "" });
   });
 
   test("the way in is short, and refusals are guarded too", async () => {
-    expect((await ask("GET", "/")).fields["location"]).toBe("/dashboard/");
-    const { status, fields } = await ask("GET", "/dashboard/nothing");
+    expect((await send("GET", "/")).fields["location"]).toBe("/dashboard/");
+    const { status, fields } = await send("GET", "/dashboard/nothing");
     expect(status).toBe(404);
     expect(fields["content-security-policy"]).toBe(CONTENT_SECURITY_POLICY);
   });
@@ -127,7 +127,7 @@ describe("what is served", () => {
       "/dashboard/explain?from=web&to=shop",
       "/dashboard/series?range=day",
     ]) {
-      const { status, text } = await ask("GET", path, { cookie: "__Host-ironmesh-session=guess" });
+      const { status, text } = await send("GET", path, { cookie: "__Host-ironmesh-session=guess" });
       expect(status).toBe(401);
       expect(text).not.toContain("10.0.0");
     }
@@ -136,8 +136,8 @@ describe("what is served", () => {
 
 describe("logging in", () => {
   test("an operator's token gives a cookie that no script reads, no other site sends and no plain connection carries", async () => {
-    const answer = await logIn(mesh.operatorToken);
-    const cookie = answer.fields["set-cookie"]?.[0] ?? "";
+    const response = await logIn(mesh.operatorToken);
+    const cookie = response.fields["set-cookie"]?.[0] ?? "";
     expect(cookie).toMatch(/^__Host-ironmesh-session=[A-Za-z0-9_-]{43}; /);
     for (const part of [
       "Path=/",
@@ -148,9 +148,9 @@ describe("logging in", () => {
     ])
       expect(cookie.split("; ")).toContain(part);
     expect(cookie).not.toContain("Domain");
-    expect(answer.fields["cache-control"]).toBe("no-store");
-    expect(answer.text).not.toContain(mesh.operatorToken);
-    const { status, text } = await ask("GET", "/dashboard/session", {
+    expect(response.fields["cache-control"]).toBe("no-store");
+    expect(response.text).not.toContain(mesh.operatorToken);
+    const { status, text } = await send("GET", "/dashboard/session", {
       cookie: cookie.split(";")[0] ?? "",
     });
     expect(status).toBe(200);
@@ -171,9 +171,9 @@ describe("logging in", () => {
     ["the same host without TLS", { origin: "http://127.0.0.1" }],
     ["an opaque origin", { origin: "null" }],
   ])("a right token from a page of %s is refused", async (_what, fields) => {
-    const { status, fields: answered } = await logIn(mesh.operatorToken, fields);
+    const { status, fields: responseFields } = await logIn(mesh.operatorToken, fields);
     expect(status).toBe(403);
-    expect(answered["set-cookie"]).toBeUndefined();
+    expect(responseFields["set-cookie"]).toBeUndefined();
   });
 
   test("what a browser says is not of the same origin is refused, whatever its origin field", async () => {
@@ -187,27 +187,27 @@ describe("logging in", () => {
 
   test("logging out needs the page's own word, and ends the session", async () => {
     const { cookie, csrf } = await loggedIn();
-    expect((await ask("POST", "/dashboard/logout", { cookie, origin })).status).toBe(403);
+    expect((await send("POST", "/dashboard/logout", { cookie, origin })).status).toBe(403);
     expect(
-      (await ask("POST", "/dashboard/logout", { cookie, "x-ironmesh-csrf": csrf })).status,
+      (await send("POST", "/dashboard/logout", { cookie, "x-ironmesh-csrf": csrf })).status,
     ).toBe(403);
     expect(
-      (await ask("POST", "/dashboard/logout", { cookie, origin, "x-ironmesh-csrf": csrf })).status,
+      (await send("POST", "/dashboard/logout", { cookie, origin, "x-ironmesh-csrf": csrf })).status,
     ).toBe(200);
-    expect((await ask("GET", "/dashboard/session", { cookie })).status).toBe(401);
+    expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(401);
   });
 
   test("a session that nobody uses ends", async () => {
     const { cookie } = await loggedIn();
     mesh.pass(SESSION_IDLE_MS - 60_000);
-    expect((await ask("GET", "/dashboard/session", { cookie })).status).toBe(200);
+    expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(200);
     mesh.pass(SESSION_IDLE_MS + 1);
-    expect((await ask("GET", "/dashboard/session", { cookie })).status).toBe(401);
+    expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(401);
   });
 
   test("a cookie opens nothing of the operators' API", async () => {
     const { cookie } = await loggedIn();
-    expect((await ask("GET", "/v1/graph", { cookie, origin })).status).toBe(401);
+    expect((await send("GET", "/v1/graph", { cookie, origin })).status).toBe(401);
   });
 });
 
@@ -317,21 +317,21 @@ describe("watching", () => {
     const watcher = watch();
     await watcher.until(() => true);
     const { cookie, csrf } = session;
-    await ask("POST", "/dashboard/logout", { cookie, origin, "x-ironmesh-csrf": csrf });
+    await send("POST", "/dashboard/logout", { cookie, origin, "x-ironmesh-csrf": csrf });
     expect(await watcher.ended).toBe(4401);
   });
 
   test("ends when its operator is revoked", async () => {
     const bearer = { ...json, authorization: `Bearer ${mesh.operatorToken}` };
-    const made = await ask("POST", "/v1/operators", bearer, '{"name":"guest"}');
-    const answer = await logIn((JSON.parse(made.text) as { token: string }).token);
-    const [cookie = ""] = (answer.fields["set-cookie"]?.[0] ?? "").split(";");
-    const { csrf } = JSON.parse(answer.text) as { csrf: string };
+    const made = await send("POST", "/v1/operators", bearer, '{"name":"guest"}');
+    const response = await logIn((JSON.parse(made.text) as { token: string }).token);
+    const [cookie = ""] = (response.fields["set-cookie"]?.[0] ?? "").split(";");
+    const { csrf } = JSON.parse(response.text) as { csrf: string };
     const watcher = watch({ cookie, csrf });
     await watcher.until(() => true);
-    expect((await ask("DELETE", "/v1/operators/guest", bearer)).status).toBe(200);
+    expect((await send("DELETE", "/v1/operators/guest", bearer)).status).toBe(200);
     expect(await watcher.ended).toBe(4401);
-    expect((await ask("GET", "/dashboard/session", { cookie })).status).toBe(401);
+    expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(401);
   });
 
   test.each(["nonsense", '{"window":1}', '{"window":"60"}', "null"])(
@@ -379,7 +379,7 @@ describe("a service", () => {
       }),
     ]);
     const { cookie } = await loggedIn();
-    const { text } = await ask("GET", "/dashboard/service?host=shop.default.mesh", { cookie });
+    const { text } = await send("GET", "/dashboard/service?host=shop.default.mesh", { cookie });
     const view = JSON.parse(text) as ServiceView;
     expect(view.endpoints).toMatchObject([
       {
@@ -406,7 +406,7 @@ describe("a service", () => {
 
   test("that refuses a caller says why, as `meshctl explain` does", async () => {
     const { cookie } = await loggedIn();
-    const why = (question: string) => ask("GET", `/dashboard/explain?${question}`, { cookie });
+    const why = (query: string) => send("GET", `/dashboard/explain?${query}`, { cookie });
     const explained = await why("from=web.default.mesh&to=shop.default.mesh");
     expect(JSON.parse(explained.text)).toMatchObject({
       results: [{ explanation: { asked: { to: { workload: "default/shop" } } } }],
@@ -418,7 +418,7 @@ describe("a service", () => {
   test("that is not there is not found", async () => {
     const { cookie } = await loggedIn();
     expect(
-      (await ask("GET", "/dashboard/service?host=ghost.default.mesh", { cookie })).status,
+      (await send("GET", "/dashboard/service?host=ghost.default.mesh", { cookie })).status,
     ).toBe(404);
   });
 });
@@ -426,11 +426,11 @@ describe("a service", () => {
 test("the time series survive a restart of the server", async () => {
   const since = async (): Promise<number> => {
     const { cookie } = await loggedIn();
-    return JSON.parse((await ask("GET", "/dashboard/series?range=day", { cookie })).text).sinceMs;
+    return JSON.parse((await send("GET", "/dashboard/series?range=day", { cookie })).text).sinceMs;
   };
   const before = await since();
   expect(before).toBeGreaterThan(0);
-  const { atMs } = (await mesh.ask<{ atMs: number }>("GET", "/v1/graph")).body;
+  const { atMs } = (await mesh.request<{ atMs: number }>("GET", "/v1/graph")).body;
   await mesh.registry.close();
   mesh.jump(Date.now() - atMs); // Earlier tests moved the clock, and the new certificate must be valid now.
   await mesh.restart();

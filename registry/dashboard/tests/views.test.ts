@@ -10,7 +10,7 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import type { ServiceView } from "../../../agent/api/session/edges.ts";
-import type { ExplainAnswer } from "../../../agent/api/session/explain.ts";
+import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
 import { eventually } from "../../../test/support/hosts/hosts.ts";
 import {
   openViews,
@@ -33,11 +33,11 @@ const resource = async (kind: string, name: string, namespace = "default") =>
   (await view<ResourcePage>(`resource?${new URLSearchParams({ kind, namespace, name })}`)).body;
 
 test("every route needs a session, and no answer may be cached", async () => {
-  const stranger = await openViews(mesh.registry, "no token");
+  const anonymous = await openViews(mesh.registry, "no token");
   const paths = mesh.registry.routes.flatMap((route) => route.split("/dashboard/views/")[1] ?? []);
   expect(paths.length).toBeGreaterThan(8);
   for (const path of paths) {
-    expect([path, await stranger(path)]).toMatchObject([
+    expect([path, await anonymous(path)]).toMatchObject([
       path,
       { status: 401, caching: "no-store" },
     ]);
@@ -121,7 +121,7 @@ test("policies and routes name their effect, their author and what they match", 
       parentRefs: [{ group: "", kind: "Service", name: "cart" }],
     }),
   ];
-  expect((await mesh.ask("POST", "/v1/apply?force=1", { documents })).status).toBe(200);
+  expect((await mesh.request("POST", "/v1/apply?force=1", { documents })).status).toBe(200);
   const { policies } = (await view<PoliciesPage>("policies")).body;
   expect(
     Object.fromEntries(policies.map((one) => [one.name, one.isEmpty ? "nothing" : one.matches])),
@@ -164,14 +164,14 @@ test("policies and routes name their effect, their author and what they match", 
 test("the form's answer is that of the API, and its command is safe for a shell", async () => {
   const query = "from=cart&to=orders&method=POST&path=/b'$(id)&header=x-a%3D1&claim=sub%3Dal";
   const page = (await view<ExplainPage>(`explain?${query}`)).body;
-  const question = {
+  const request = {
     ...{ from: "cart", to: "orders", method: "POST", path: "/b'$(id)" },
     headers: [
       ["x-a", "1"],
       ["request.auth.claims[sub]", '"al"'],
     ],
   };
-  const { results } = (await mesh.ask<ExplainAnswer>("POST", "/v1/explain", question)).body;
+  const { results } = (await mesh.request<ExplainResponse>("POST", "/v1/explain", request)).body;
   const expected = JSON.stringify(results.map(({ explanation }) => explanation));
   expect(expected).toContain("s3cret-api");
   expect(page.verdicts).toMatchObject(JSON.parse(expected.replace("s3cret-api", "(hidden)")));
@@ -195,7 +195,7 @@ test("no view shows a header's value or a URL's query", async () => {
       spec: { extensionProviders: [{ name: "otel", opentelemetry }] },
     },
   ]);
-  expect(JSON.stringify((await mesh.ask("GET", "/v1/audit")).body)).not.toContain("s3cret");
+  expect(JSON.stringify((await mesh.request("GET", "/v1/audit")).body)).not.toContain("s3cret");
   const pages = [
     await resource("VirtualService", "orders"),
     await resource("AuthorizationPolicy", "readers"),

@@ -16,12 +16,12 @@ interface Reporter {
   /** Resolves within 3 s, and never rejects. */
   report(): Promise<Reported>;
 }
-interface Asked {
+interface CachedReport {
   readonly atMs: number;
-  readonly answer: Promise<Reported>;
+  readonly report: Promise<Reported>;
 }
 interface ReportsDeps {
-  readonly hub: { readonly seated: Iterable<Reporter> };
+  readonly hub: { readonly activeSessions: Iterable<Reporter> };
   readonly clock: Clock;
   readonly timers: Timers;
 }
@@ -29,7 +29,7 @@ interface ReportsDeps {
 export class AgentReports {
   readonly #deps: ReportsDeps;
   /** By session, so that a new session never shows the report of an earlier one. */
-  readonly #asked = new Map<Reporter, Asked>();
+  readonly #cache = new Map<Reporter, CachedReport>();
   #forget: Timer | undefined;
 
   constructor(deps: ReportsDeps) {
@@ -41,21 +41,21 @@ export class AgentReports {
     const { hub, clock, timers } = this.#deps;
     const nowMs = clock.nowMs();
     this.#forget?.cancel();
-    this.#forget = timers.after(FORGET_MS, () => this.#asked.clear());
-    for (const [session, { atMs }] of this.#asked)
-      if (nowMs - atMs >= REPORT_FRESH_MS) this.#asked.delete(session);
-    const sessions = [...hub.seated].filter(({ host }) => host === (only ?? host));
+    this.#forget = timers.after(FORGET_MS, () => this.#cache.clear());
+    for (const [session, { atMs }] of this.#cache)
+      if (nowMs - atMs >= REPORT_FRESH_MS) this.#cache.delete(session);
+    const sessions = [...hub.activeSessions].filter(({ host }) => host === (only ?? host));
     const late = Promise.withResolvers<Reported>();
     const timer =
       withinMs === undefined
         ? undefined
         : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
-    const answers = sessions.map(async (session) => {
-      const asked = this.#asked.get(session) ?? { atMs: nowMs, answer: session.report() };
-      this.#asked.set(session, asked);
-      return [session.host, await Promise.race([asked.answer, late.promise])] as const;
+    const entries = sessions.map(async (session) => {
+      const cached = this.#cache.get(session) ?? { atMs: nowMs, report: session.report() };
+      this.#cache.set(session, cached);
+      return [session.host, await Promise.race([cached.report, late.promise])] as const;
     });
-    const reports = new Map(await Promise.all(answers));
+    const reports = new Map(await Promise.all(entries));
     timer?.cancel();
     return reports;
   }

@@ -7,7 +7,7 @@ import type {
   Expiry,
 } from "../../../agent/api/operator/page-views.ts";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
-import { ENDS_SOON_MS } from "../../../agent/api/session/credentials.ts";
+import { EXPIRES_SOON_MS } from "../../../agent/api/session/credentials.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { type Issuer, isGranted } from "../../ca/issuer.ts";
 import type { CredentialRoutesDeps } from "../../http/routes/credentials.ts";
@@ -80,13 +80,13 @@ export function certificatesOfHost(
 ): CertificateRow[] {
   const { trustDomain } = deps.issuer;
   const own = hostIdentity(trustDomain, host.name);
-  const held = new Map(
+  const expiries = new Map(
     reported?.ok ? reported.value.certificates.map((one) => [one.identity, one.notAfterMs]) : [],
   );
-  const isReported = held.has(own);
+  const isReported = expiries.has(own);
   const seenMs = deps.hub.certificateExpiryOf(host.name);
-  if (!isReported && seenMs !== undefined) held.set(own, seenMs);
-  return [...held]
+  if (!isReported && seenMs !== undefined) expiries.set(own, seenMs);
+  return [...expiries]
     .filter(([identity]) => isGranted(identity, host, trustDomain))
     .map(([identity, notAfterMs]) => {
       const expiry = leafExpiry(notAfterMs, deps);
@@ -134,7 +134,7 @@ function ownRows(deps: CertificatesDeps): CertificateRow[] {
 
 function gatewayRows(state: MeshState, { secrets, clock }: CertificatesDeps): CertificateRow[] {
   const nowMs = clock.wallMs();
-  const authorities = secrets.firstAuthorities(state.secrets);
+  const caExpiries = secrets.earliestCaExpiries(state.secrets);
   const rows: CertificateRow[] = [];
   for (const { name, certificate, order, hosts } of secrets.views(state, nowMs)) {
     const add = (what: string, expiry: Expiry, note: string): void => {
@@ -144,11 +144,11 @@ function gatewayRows(state: MeshState, { secrets, clock }: CertificatesDeps): Ce
     const addManual = (what: string, notAfterMs: number): void =>
       add(
         what,
-        expiryOf(notAfterMs, nowMs, "soon", ENDS_SOON_MS),
+        expiryOf(notAfterMs, nowMs, "soon", EXPIRES_SOON_MS),
         `\`meshctl secret create ${name}\` replaces it.`,
       );
-    const authority = authorities.get(name);
-    if (authority !== undefined) addManual(`authority ${authority.subject}`, authority.notAfterMs);
+    const ca = caExpiries.get(name);
+    if (ca !== undefined) addManual(`authority ${ca.subject}`, ca.notAfterMs);
     if (certificate === undefined) continue;
     const { names, notAfterMs } = certificate;
     if (order === undefined) addManual(names.join(", "), notAfterMs);

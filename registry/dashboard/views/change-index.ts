@@ -26,7 +26,7 @@ export class ChangeIndex {
   readonly #store: Pick<Store, "position" | "audit" | "auditAfter">;
   #changes: readonly IndexedChange[] = [];
   #read = { epoch: -1, version: 0 };
-  #turn: Promise<unknown> = Promise.resolve();
+  #serial: Promise<unknown> = Promise.resolve();
 
   constructor(store: Pick<Store, "position" | "audit" | "auditAfter">) {
     this.#store = store;
@@ -34,8 +34,8 @@ export class ChangeIndex {
 
   /** While the store is away it returns the changes that it has, with a `problem`. */
   async read(): Promise<ChangeList> {
-    const updated = this.#turn.then(() => this.#update());
-    this.#turn = updated.catch(() => undefined); // Its caller gets the error.
+    const updated = this.#serial.then(() => this.#update());
+    this.#serial = updated.catch(() => undefined); // Its caller gets the error.
     try {
       await updated;
       return { changes: this.#changes };
@@ -75,11 +75,11 @@ function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
   });
 }
 
-const SHOWN_LINES_MAX = 3;
+const ROW_LINES_MAX = 3;
 
 /** `first`: the lines to show, of which the row has the first few. */
 export const changeRow = (change: IndexedChange, first = change.lines): ChangeRow => ({
   ...{ version: change.version, who: change.who, atMs: change.atMs },
-  lines: first.slice(0, SHOWN_LINES_MAX),
+  lines: first.slice(0, ROW_LINES_MAX),
   lineCount: change.lines.length,
 });

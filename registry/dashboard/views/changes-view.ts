@@ -8,11 +8,11 @@ import { titleOf } from "../../../agent/api/resource.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { lineDiff } from "../../../agent/base/line-diff.ts";
 import {
-  type KeptChange,
+  type RecordedChange,
   readChange,
   revealsSecrets,
   type Sealing,
-  standingOf,
+  undoStatus,
 } from "../../changes/undo-log.ts";
 import type { Edit } from "../../model/edits.ts";
 import { resourceNameOf } from "../../model/resource-reach.ts";
@@ -22,7 +22,7 @@ import { comparableText } from "./resource-text.ts";
 
 const PAGE_CHANGES = 50;
 /** Diffs of one change, and other lines of its audit. */
-const SHOWN_MAX = 50;
+const LISTED_MAX = 50;
 /** Bounds the time for the diffs of one change. Later resources show the audit's fields. */
 const DIFFED_CHARS_MAX = 200_000;
 const DIFF_LINES_MAX = 500;
@@ -35,7 +35,7 @@ export interface ChangesDeps {
   readonly clock: Clock;
 }
 
-export interface ChangesQuestion {
+export interface ChangesQuery {
   /** Part of a line or of the author's name, in any case. */
   readonly text: string;
   /** Only older versions. Pages by version do not shift when new changes arrive. */
@@ -45,7 +45,7 @@ export interface ChangesQuestion {
 }
 
 export async function changesPage(
-  { text, before, isAll }: ChangesQuestion,
+  { text, before, isAll }: ChangesQuery,
   deps: ChangesDeps,
 ): Promise<ChangesPage> {
   const { changes: all, problem } = await deps.changes.read();
@@ -75,7 +75,7 @@ export async function changePage(
   if (change === undefined) return undefined;
   const { who, atMs } = change.records[0] as AuditRecord;
   let chars = 0;
-  const edits = change.edits.slice(0, SHOWN_MAX).filter(({ before, after }, i) => {
+  const edits = change.edits.slice(0, LISTED_MAX).filter(({ before, after }, i) => {
     chars += JSON.stringify([before, after]).length;
     return i === 0 || chars <= DIFFED_CHARS_MAX;
   });
@@ -84,8 +84,8 @@ export async function changePage(
   return {
     ...{ nowMs: deps.clock.wallMs(), version, who, atMs },
     diffs: edits.map(diffOf),
-    records: others.slice(0, SHOWN_MAX).map(({ what, changes = [] }) => ({ what, changes })),
-    omitted: Math.max(0, others.length - SHOWN_MAX),
+    records: others.slice(0, LISTED_MAX).map(({ what, changes = [] }) => ({ what, changes })),
+    omitted: Math.max(0, others.length - LISTED_MAX),
     ...undoOf(change, await deps.store.state()),
   };
 }
@@ -110,7 +110,7 @@ function diffOf({ before, after, subject }: Edit): ResourceDiff {
 const NEEDS_ADMIN =
   "It restores hidden values, so it needs the role `admin`. The author of the change may also run it within an hour.";
 
-function undoOf(change: KeptChange, state: MeshState): Pick<ChangePage, "undo" | "notes"> {
+function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "undo" | "notes"> {
   const { id, edits, records } = change;
   if (edits.length === 0) {
     const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
@@ -118,10 +118,10 @@ function undoOf(change: KeptChange, state: MeshState): Pick<ChangePage, "undo" |
       : "`meshctl undo` restores resources, and this change wrote none.";
     return { notes: [reason] };
   }
-  const { pending, conflicts } = standingOf(edits, state);
+  const { pending, conflicts } = undoStatus(edits, state);
   if (conflicts.length > 0) {
     const later = conflicts
-      .slice(0, SHOWN_MAX)
+      .slice(0, LISTED_MAX)
       .map(({ document, reason }) => `${document} ${reason}.`);
     return { notes: [...later, "Undo the later changes first, the newest first."] };
   }

@@ -8,7 +8,7 @@ import {
   readHeader,
 } from "../../../agent/api/operator/explain-parts.ts";
 import type { ExplainPage } from "../../../agent/api/operator/page-views.ts";
-import type { ExplainAnswer } from "../../../agent/api/session/explain.ts";
+import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import { withoutHeaderValues } from "../../model/redact.ts";
 import { yamlOf } from "./resource-text.ts";
@@ -17,7 +17,7 @@ const SINGLE = /^(?:from|to|port|method|path|host|address|sni|tcp)$/;
 const REPEATED = /^(?:header|claim)$/;
 
 /** Returns a body for POST /v1/explain, which still needs that route's checks. The error begins with the option's name. */
-export function questionOf(query: URLSearchParams): Result<unknown, string> {
+export function parseExplainQuery(query: URLSearchParams): Result<unknown, string> {
   const wrong = query
     .keys()
     .find(
@@ -46,7 +46,7 @@ export function questionOf(query: URLSearchParams): Result<unknown, string> {
 
 /** `query`: one that questionOf() has accepted. */
 export function explainPage(
-  { version, results, notes }: ExplainAnswer,
+  { version, results, notes }: ExplainResponse,
   query: URLSearchParams,
 ): ExplainPage {
   const verdicts = groupedResults(results).flatMap((alike) =>
@@ -60,14 +60,14 @@ export function explainPage(
       })),
     })),
   );
-  const words = [...query].map(([name, value]) =>
+  const args = [...query].map(([name, value]) =>
     name === "tcp" ? "--tcp" : `--${name} ${quoted(value)}`,
   );
-  return { version, verdicts, notes, command: ["meshctl explain", ...words].join(" ") };
+  return { version, verdicts, notes, command: ["meshctl explain", ...args].join(" ") };
 }
 
 /** For a POSIX shell. Control characters become spaces, because a link from a stranger must not steer the terminal. */
-const quoted = (word: string): string =>
-  /^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)
-    ? word
-    : `'${word.replaceAll(/[\p{Cc}\p{Cf}]/gu, " ").replaceAll(/['\\]/g, "'\\$&'")}'`;
+const quoted = (arg: string): string =>
+  /^[\w@%+:,./-][\w@%+=:,./-]*$/.test(arg)
+    ? arg
+    : `'${arg.replaceAll(/[\p{Cc}\p{Cf}]/gu, " ").replaceAll(/['\\]/g, "'\\$&'")}'`;

@@ -5,7 +5,7 @@ import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operato
 import {
   AGENTS_WITHIN_MS,
   fitting,
-  lacking,
+  missingDataMessage,
   type OtherServers,
 } from "../../peers/other-servers.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "../../push/agent-messages.ts";
@@ -37,7 +37,7 @@ const hostShare = z.strictObject({
   hosts: z.array(sharedHost).max(SHARED_HOSTS_MAX),
   isCut: z.boolean(),
 });
-export const hostsQuestion = z.strictObject({ only: hostName.optional() });
+export const hostsQuery = z.strictObject({ only: hostName.optional() });
 
 export type SharedStatus = z.infer<typeof sharedHost>["status"];
 
@@ -55,7 +55,7 @@ export async function meshReports(
 ): Promise<MeshReports> {
   const [own, { shares, missing }] = await Promise.all([
     deps.reports.read(only),
-    deps.others.ask({ topic: "hosts", body: { only }, schema: hostShare }),
+    deps.others.query({ topic: "hosts", body: { only }, schema: hostShare }),
   ]);
   const hosts = shares
     .flatMap(({ share }) => share.hosts)
@@ -68,7 +68,10 @@ export async function meshReports(
   return {
     reports,
     remote: new Map(hosts.map((one) => [one.name, one])),
-    missing: [...missing, ...cut.map(({ url }) => lacking(url, "not all of its hosts fit"))],
+    missing: [
+      ...missing,
+      ...cut.map(({ url }) => missingDataMessage(url, "not all of its hosts fit")),
+    ],
   };
 }
 

@@ -34,34 +34,34 @@ export interface HostsDeps
 }
 
 export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
-  const [heard, state] = [await heardOf(deps), await deps.store.state()];
-  const hosts = (await rowsOf(state, state.hosts, heard, deps)).map((row) => ({
+  const [collected, state] = [await collect(deps), await deps.store.state()];
+  const hosts = (await rowsOf(state, state.hosts, collected, deps)).map((row) => ({
     ...row,
     problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
   }));
-  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: heard.missing };
+  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: collected.missing };
 }
 
 /** Undefined: the mesh has no such host. */
 export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage | undefined> {
   const isMember = (await deps.store.state()).hosts.some((host) => host.name === name);
   if (!isMember) return undefined;
-  const [heard, state] = [await heardOf(deps, name), await deps.store.state()];
+  const [collected, state] = [await collect(deps, name), await deps.store.state()];
   const record = state.hosts.find((host) => host.name === name);
-  const [host] = record ? await rowsOf(state, [record], heard, deps) : [];
+  const [host] = record ? await rowsOf(state, [record], collected, deps) : [];
   if (record === undefined || host === undefined) return undefined;
   const { joinedAtMs, serviceAccounts, group } = record;
   return {
     ...{ nowMs: deps.clock.wallMs(), version: state.version, host, joinedAtMs, serviceAccounts },
     group: group?.name,
-    certificates: certificatesOfHost(record, heard.reports.get(name), deps),
-    missing: heard.missing,
+    certificates: certificatesOfHost(record, collected.reports.get(name), deps),
+    missing: collected.missing,
   };
 }
 
-type Heard = MeshReports & { readonly calls: ReadonlyMap<string, HostRow["calls"]> };
+type Collected = MeshReports & { readonly calls: ReadonlyMap<string, HostRow["calls"]> };
 
-async function heardOf(deps: HostsDeps, only?: string): Promise<Heard> {
+async function collect(deps: HostsDeps, only?: string): Promise<Collected> {
   const [reports, traffic] = await Promise.all([
     meshReports(deps, only),
     deps.traffic.lastMinute(),
@@ -73,7 +73,7 @@ async function heardOf(deps: HostsDeps, only?: string): Promise<Heard> {
 async function rowsOf(
   state: MeshState,
   hosts: readonly HostRecord[],
-  { reports, remote, calls }: Heard,
+  { reports, remote, calls }: Collected,
   deps: HostsDeps,
 ): Promise<HostRow[]> {
   // While Consul is away, those hosts count as not connected.
@@ -96,7 +96,7 @@ async function rowsOf(
       ...{ ...known, agentVersion, configVersion, sinceMs: shared?.sinceMs ?? since.get(name) },
       session: isConnected ? "connected" : absence,
       calls: isConnected ? (calls.get(name) ?? { inbound: 0, outbound: 0 }) : undefined,
-      ...judged(status, reported, certificates, state.version),
+      ...evaluateHealth(status, reported, certificates, state.version),
     };
   });
 }
@@ -114,7 +114,7 @@ function withShared(status: HostStatus, shared: SharedStatus | undefined): HostS
   };
 }
 
-function judged(
+function evaluateHealth(
   status: HostStatus,
   reported: Reported | undefined,
   certificates: readonly CertificateRow[],
@@ -122,9 +122,9 @@ function judged(
 ): Pick<HostRow, "certificate" | "report" | "noReport" | "health" | "problems"> {
   const report = reported?.ok ? reported.value : undefined;
   const own = certificates.find(({ kind }) => kind === "host");
-  const late = (wanted: string, words: string): string[] =>
+  const late = (wanted: string, message: string): string[] =>
     certificates.flatMap((one) =>
-      one.state === wanted ? `the certificate of ${one.name} ${words}` : [],
+      one.state === wanted ? `the certificate of ${one.name} ${message}` : [],
     );
   const failures = [...failuresOf(status, report), ...late("expired", "has expired")];
   const warnings = [
@@ -158,7 +158,14 @@ function failuresOf(
 }
 
 function warningsOf(status: HostStatus, report: HostReport | undefined, version: number): string[] {
-  const { isConnected, ackedVersion = 0, nack, closed = [], copies = [], restless } = status;
+  const {
+    isConnected,
+    ackedVersion = 0,
+    nack,
+    failClosed: closed = [],
+    copies = [],
+    restless,
+  } = status;
   const isBehind = isConnected && nack === undefined && ackedVersion < version;
   return [
     ...(report?.problems ?? []).map((text) => `the agent reports: ${text}`),
@@ -171,7 +178,7 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   ];
 }
 
-function callsByHost(records: readonly SummedEdge[], window: Window): Heard["calls"] {
+function callsByHost(records: readonly SummedEdge[], window: Window): Collected["calls"] {
   const calls = new Map<string, { inbound: number; outbound: number }>();
   const sum = new Float64Array(FIELDS);
   for (const record of records) {

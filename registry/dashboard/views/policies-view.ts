@@ -11,7 +11,7 @@ import { isKind, titleOf, typeOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import type { Mesh } from "../../changes/mesh.ts";
-import { type MeshFacts, NO_FACTS } from "../../model/mesh-index.ts";
+import { EMPTY_MESH_INDEX, type MeshIndex } from "../../model/mesh-index.ts";
 import { isSecretPath, withoutUrlSecrets } from "../../model/redact.ts";
 import { ResourceReach, resourceNameOf } from "../../model/resource-reach.ts";
 import type { Hub } from "../../push/hub.ts";
@@ -36,9 +36,9 @@ interface Matched {
   readonly rows: WeakMap<ResourceDocument, PolicyRow | null>;
 }
 /** Computed once for each version that a page asks about, and dropped with that version. */
-const MATCHED = new WeakMap<MeshFacts, Matched>();
+const MATCHED = new WeakMap<MeshIndex, Matched>();
 
-export function matchedOf(facts = NO_FACTS): Matched {
+export function matchedOf(facts = EMPTY_MESH_INDEX): Matched {
   const matched = MATCHED.get(facts) ?? { reach: new ResourceReach(facts), rows: new WeakMap() };
   MATCHED.set(facts, matched);
   return matched;

@@ -4,9 +4,9 @@ import { mayTap, type Role, tapperOf } from "../../../agent/api/operator/roles.t
 import { TRACE_URL, traceUrlOf } from "../../../agent/api/schema/trace-url.ts";
 import { UNKNOWN } from "../../../agent/api/session/edges.ts";
 import type {
+  FailedCallView,
   RecordingPage,
   RecordingSummary,
-  ShownCall,
 } from "../../../agent/api/session/recordings.ts";
 import type { MeshSettings } from "../../../agent/api/session/session.ts";
 import { reasonOf } from "../../diagnose/denial-view.ts";
@@ -14,7 +14,7 @@ import { meshDirectory } from "../../diagnose/explain-mesh.ts";
 import { isOngoing, type Recording, type Witness } from "../../diagnose/recordings.ts";
 import { planWatch } from "../../diagnose/watch-plan.ts";
 import type { Publication } from "../../model/units.ts";
-import { flagWords } from "../../traffic/edge-figures.ts";
+import { describeFlags } from "../../traffic/edge-figures.ts";
 
 export interface Viewing {
   readonly roles: readonly Role[];
@@ -49,11 +49,11 @@ export function recordingPage(
   const template = config?.metadata.annotations?.[TRACE_URL];
   const open = witnesses.filter((one) => maySee(one, viewing));
   const closed = witnesses.filter((one) => !open.includes(one));
-  const calls = open.flatMap(({ host, facts: { reporter }, calls: kept }) =>
-    kept.map(({ agoMs: _, decision, ...call }) => ({
+  const calls = open.flatMap(({ host, facts: { reporter }, calls: recorded }) =>
+    recorded.map(({ agoMs: _, decision, ...call }) => ({
       ...{ ...call, host, reporter },
       id: `${host} ${call.id}`,
-      meaning: call.flags === "-" ? answeredBy(call, reporter) : flagWords(call.flags),
+      meaning: call.flags === "-" ? responseOrigin(call, reporter) : describeFlags(call.flags),
       decision: decision && { id: decision.id, reason: reasonOf(decision) },
     })),
   );
@@ -61,7 +61,7 @@ export function recordingPage(
     ...summaryOf(recording, viewing.atMs),
     atMs: viewing.atMs,
     // A host that moved gave its calls to two servers.
-    calls: onceEach([
+    calls: withoutEchoes([
       ...new Map(calls.map((call) => [`${call.reporter} ${call.id}`, call])).values(),
     ])
       .map((call) => ({ ...call, traceUrl: traceUrlOf(template, call.traceId) }))
@@ -72,7 +72,10 @@ export function recordingPage(
 }
 
 /** Of a call without flags. For an answer of the agent, it is Envoy's details. */
-function answeredBy({ details }: Pick<ShownCall, "details">, reporter: string): string | undefined {
+function responseOrigin(
+  { details }: Pick<FailedCallView, "details">,
+  reporter: string,
+): string | undefined {
   if (details !== "via_upstream") return details;
   return reporter === "source" ? "the called end's answer" : "the app's own answer";
 }
@@ -94,12 +97,12 @@ function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
 }
 
 /** Both ends record a call. The caller's record is left out if it only passed on the called end's answer. */
-function onceEach(calls: readonly ShownCall[]): ShownCall[] {
-  const keyOf = ({ requestId, method, path, status }: ShownCall): string =>
+function withoutEchoes(calls: readonly FailedCallView[]): FailedCallView[] {
+  const keyOf = ({ requestId, method, path, status }: FailedCallView): string =>
     JSON.stringify([requestId, method, path, status]);
   const called = calls.filter(({ reporter }) => reporter === "destination");
   const keys = new Set(called.filter(({ requestId }) => requestId !== undefined).map(keyOf));
-  const isEcho = (call: ShownCall): boolean =>
+  const isEcho = (call: FailedCallView): boolean =>
     call.reporter === "source" &&
     call.flags === "-" &&
     call.attempts === 1 &&

@@ -20,9 +20,9 @@ const written = ({ apiVersion, kind, metadata, spec }: ResourceDocument) => ({
 });
 
 export function resourceText(document: ResourceDocument) {
-  const shown = withoutSecrets(written(document));
-  const hasHiddenValues = canonicalJson(shown) !== canonicalJson(written(document));
-  return { yaml: yamlOf(shown), hasHiddenValues };
+  const redacted = withoutSecrets(written(document));
+  const hasHiddenValues = canonicalJson(redacted) !== canonicalJson(written(document));
+  return { yaml: yamlOf(redacted), hasHiddenValues };
 }
 
 /** With sorted fields, so that a diff shows only real differences. Hidden values that differ from `earlier` are marked. */

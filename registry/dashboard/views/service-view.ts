@@ -12,15 +12,15 @@ import {
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { EndpointView, ServiceView } from "../../../agent/api/session/edges.ts";
 import type { CatalogService } from "../../../agent/api/session/session.ts";
-import { HostBook, meshHost, wildcardHolds } from "../../../agent/policy/match/hosts.ts";
-import { labelsHold } from "../../../agent/policy/match/labels.ts";
-import type { MeshFacts } from "../../model/mesh-index.ts";
+import { HostResolver, meshHost, wildcardMatches } from "../../../agent/policy/match/hosts.ts";
+import { labelsMatch } from "../../../agent/policy/match/labels.ts";
+import type { MeshIndex } from "../../model/mesh-index.ts";
 import type { IndexedChange } from "./change-index.ts";
 import { matchedOf } from "./policies-view.ts";
 
 const CHANGES_MAX = 10;
 
-export interface ServiceQuestion {
+export interface ServiceQuery {
   readonly host: string;
   readonly rootNamespace: string;
   readonly connectedHosts: readonly string[];
@@ -29,10 +29,10 @@ export interface ServiceQuestion {
 }
 
 /** Undefined: there is no such service. */
-export function serviceView(facts: MeshFacts, question: ServiceQuestion): ServiceView | undefined {
-  const service = facts.services.get(question.host);
+export function serviceView(facts: MeshIndex, query: ServiceQuery): ServiceView | undefined {
+  const service = facts.services.get(query.host);
   if (service === undefined) return undefined;
-  const concerned = facts.resources.filter(concerning(service, facts, question.rootNamespace));
+  const concerned = facts.resources.filter(concerning(service, facts, query.rootNamespace));
   const { host, name, namespace, vip4, vip6, ports } = service;
   return {
     host,
@@ -40,18 +40,18 @@ export function serviceView(facts: MeshFacts, question: ServiceQuestion): Servic
     namespace,
     addresses: [vip4, vip6],
     ports,
-    endpoints: endpointsOf(service, facts, question.connectedHosts),
+    endpoints: endpointsOf(service, facts, query.connectedHosts),
     policies: concerned.map((document) => ({
       kind: document.kind,
       title: `${document.metadata.namespace}/${document.metadata.name}`,
     })),
-    changes: changesOf(service, concerned, question.changes),
+    changes: changesOf(service, concerned, query.changes),
   };
 }
 
 function endpointsOf(
   { host }: CatalogService,
-  facts: MeshFacts,
+  facts: MeshIndex,
   connected: readonly string[],
 ): EndpointView[] {
   return facts.endpointsOf(host).map((endpoint) => {
@@ -71,13 +71,13 @@ function endpointsOf(
 /** Rules by the host they name, policies by the workloads they select; both as agents read them. */
 function concerning(
   { host }: CatalogService,
-  facts: MeshFacts,
+  facts: MeshIndex,
   rootNamespace: string,
 ): (document: ResourceDocument) => boolean {
-  const book = new HostBook([...facts.services.values()]);
+  const resolver = new HostResolver([...facts.services.values()]);
   const names = (written: string, namespace: string): boolean => {
-    const resolved = book.resolve(written, namespace);
-    return resolved === host || wildcardHolds(resolved, host);
+    const resolved = resolver.resolve(written, namespace);
+    return resolved === host || wildcardMatches(resolved, host);
   };
   const backing = facts
     .endpointsOf(host)
@@ -86,12 +86,12 @@ function concerning(
     backing.some(
       (one) =>
         (namespace === rootNamespace || namespace === one.namespace) &&
-        labelsHold(wanted, one.labels),
+        labelsMatch(wanted, one.labels),
     );
-  const places = new Set(backing.map(({ namespace, name }) => `${namespace}/${name}`));
+  const workloadNames = new Set(backing.map(({ namespace, name }) => `${namespace}/${name}`));
   const reaches = (document: ResourceDocument): boolean => {
     const { workloads = [] } = matchedOf(facts).reach.of(document) ?? {};
-    return workloads.some((one) => places.has(one));
+    return workloads.some((one) => workloadNames.has(one));
   };
   return (document) => {
     const { namespace } = document.metadata;

@@ -10,7 +10,12 @@ import {
   type RevokeResponse,
   type RolesResponse,
 } from "../../../agent/api/operator/operator-api.ts";
-import { isRole, leastRoles, ROLES_MAX, roleProblem } from "../../../agent/api/operator/roles.ts";
+import {
+  isRole,
+  normalizeRoles,
+  ROLES_MAX,
+  roleProblem,
+} from "../../../agent/api/operator/roles.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import {
   createOperator,
@@ -53,7 +58,7 @@ export const rolesField = (countMin: number) =>
     .array(z.string().refine(isRole, { error: ({ input }) => roleProblem(String(input)) }))
     .min(countMin)
     .max(ROLES_MAX)
-    .transform((roles) => leastRoles(roles.filter(isRole)));
+    .transform((roles) => normalizeRoles(roles.filter(isRole)));
 const rolesBody = z.strictObject({ roles: rolesField(1) });
 const operatorBody = z
   .strictObject({
@@ -96,10 +101,10 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       if (created.ok) {
         accessEnded();
         const expiresAtMs = by.atMs + operator.ttlMs;
-        const kept = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
+        const surviving = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
         return c.json({
           ...revokedGroupTokens(tokens, created.value),
-          ...(kept.length === 0 ? {} : { keptGroupTokens: kept }),
+          ...(surviving.length === 0 ? {} : { keptGroupTokens: surviving }),
           token,
           expiresAtMs,
           roles: created.value.putOperators.flatMap(rolesOf),

@@ -25,7 +25,7 @@ import {
 import { err, type Result } from "../../../agent/base/result.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import type { StepKeeper, StepRefusal } from "../../controllers/adopt-controller.ts";
+import type { AdoptController, StepRefusal } from "../../controllers/adopt-controller.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { HostRecord, Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
@@ -37,7 +37,7 @@ import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
 export interface AdoptionDeps {
   readonly store: Store;
-  readonly steps: StepKeeper;
+  readonly steps: AdoptController;
   readonly observations: Observations;
 }
 
@@ -99,7 +99,7 @@ export function hostAdoptionRoutes(deps: HostDeps) {
       const host = await senderOf(c, deps);
       if (!host.ok) return host.error;
       const body = await readBody(c, reportBody);
-      return body.ok ? c.json(await deps.steps.hear(host.value.name, body.value)) : body.error;
+      return body.ok ? c.json(await deps.steps.onReport(host.value.name, body.value)) : body.error;
     })
     .put(OBSERVATION_PATH, bounded(BODY_BYTES_MAX), async (c) => {
       const host = await senderOf(c, deps);
@@ -109,7 +109,7 @@ export function hostAdoptionRoutes(deps: HostDeps) {
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} sends observations too often`);
       const body = await readBody(c, observation);
       if (!body.ok) return body.error;
-      deps.observations.keep(host.value, body.value, (await deps.store.state()).hosts);
+      deps.observations.save(host.value, body.value, (await deps.store.state()).hosts);
       return c.json({ host: name });
     });
 }
@@ -120,7 +120,7 @@ async function senderOf(
 ): Promise<Result<HostRecord, Response>> {
   const host = await hostOf(c.env.peer, issuer.trustDomain, store);
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error));
-  return hub.seats.isCopy({ host: host.value.name, remoteAddress: c.env.remoteAddress })
+  return hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress: c.env.remoteAddress })
     ? err(refuse(c, 403, "machine_is_a_copy", "another machine serves as this host"))
     : host;
 }
@@ -135,23 +135,26 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
       const body = await readOperatorsBody(c, stepBody);
       if (!body.ok) return body.error;
       const { host, workload } = body.value;
-      const held = (await store.host(host))?.serviceAccounts ?? [];
+      const existingAccounts = (await store.host(host))?.serviceAccounts ?? [];
       const problems = problemsOfAccounts(
         [`${workload.namespace}/${workload.serviceAccount}`],
-        held,
+        existingAccounts,
       );
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "the step's grant cannot be made", { problems });
-      return answer(c, await steps.start(body.value, c.get("operator")));
+      return respond(c, await steps.start(body.value, c.get("operator")));
     })
     .post("/v1/adoption/steps/:id", bounded(REPORT_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, decisionBody);
       if (!body.ok) return body.error;
-      return answer(c, await steps.decide(c.req.param("id"), body.value.action, c.get("operator")));
+      return respond(
+        c,
+        await steps.decide(c.req.param("id"), body.value.action, c.get("operator")),
+      );
     });
 }
 
-function answer(c: Context, outcome: Result<StepView, StepRefusal>): Response {
+function respond(c: Context, outcome: Result<StepView, StepRefusal>): Response {
   if (outcome.ok) return c.json(outcome.value);
   const { message, problems = [] } = outcome.error;
   return refuse(c, 409, "step_refused", message, { problems });

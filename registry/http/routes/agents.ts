@@ -11,21 +11,25 @@ import {
   type JoinRequest,
   type JoinResponse,
   type MembershipResponse,
+  PORT_CONFLICTS_MAX,
   READY_MAX,
   type ReadinessRequest,
   type SelfResponse,
-  TAKEN_MAX,
 } from "../../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../../agent/base/clock.ts";
-import { readPlace } from "../../../agent/base/net/listen-address.ts";
+import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import { BACKDATE_MS } from "../../../agent/pki/x509.ts";
 import type { IssueRefusal, Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret } from "../../ca/secrets.ts";
-import { alsoAt, readyWith, returned } from "../../changes/host-changes.ts";
+import {
+  recordHostReturn,
+  setOtherAddresses,
+  setReadyWorkloads,
+} from "../../changes/host-changes.ts";
 import type { Mesh, Refusal } from "../../changes/mesh.ts";
 import type { JoinBatches } from "../../controllers/join-batches.ts";
-import type { Claimant } from "../../push/clone-detector.ts";
+import type { Candidate } from "../../push/clone-detector.ts";
 import type { Hub } from "../../push/hub.ts";
 import { type HostRecord, memberSince, type Store } from "../../store/store.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-join.ts";
@@ -74,7 +78,7 @@ const addressesBody: z.ZodType<AddressesRequest> = z.object({
   addresses: ownAddresses,
   taken: z
     .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
-    .max(TAKEN_MAX)
+    .max(PORT_CONFLICTS_MAX)
     .optional(),
 });
 
@@ -99,14 +103,14 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       const wallMs = clock.wallMs();
       return c.json({ host: name, serviceAccounts, serverVersion, wallMs } satisfies SelfResponse);
     })
-    .get("/v1/membership", (c) => tellMembership(c, deps))
+    .get("/v1/membership", (c) => membershipResponse(c, deps))
     .delete("/v1/self", (c) => leave(c, deps))
     .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
       if (c.env.peer.is === "expired") return issueToReturning(c, deps, c.env.peer);
       const host = await hostOf(c.env.peer, issuer.trustDomain, store);
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name } = host.value;
-      if (hub.seats.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
+      if (hub.cloneDetector.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
         return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
       const body = await readHostsBody(c, deps, certificateBody);
       if (!body.ok) return body.error;
@@ -127,13 +131,15 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       });
       const [first = ""] = addresses;
       const own = new Set([first, ...others]);
-      const taken = (body.taken ?? []).filter((place) => own.has(readPlace(place).address)).sort();
-      const wasTaken = host.taken ?? [];
-      if (others.join() === addresses.slice(1).join() && taken.join() === wasTaken.join())
+      const taken = (body.taken ?? [])
+        .filter((conflict) => own.has(parseListenAddress(conflict).address))
+        .sort();
+      const previousConflicts = host.taken ?? [];
+      if (others.join() === addresses.slice(1).join() && taken.join() === previousConflicts.join())
         return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
-      const stored = await mesh.report(name, alsoAt(name, others, taken));
+      const stored = await mesh.report(name, setOtherAddresses(name, others, taken));
       return unlessLost(c, stored, { addresses: [first, ...others] } satisfies AddressesResponse);
     })
     .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
@@ -150,7 +156,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (ready.join() === before.join()) return c.json({ ready });
       const waitMs = deps.limits.readiness(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
-      return unlessLost(c, await mesh.report(name, readyWith(name, ready)), { ready });
+      return unlessLost(c, await mesh.report(name, setReadyWorkloads(name, ready)), { ready });
     });
 }
 
@@ -165,8 +171,11 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
   if (!first.ok) return err(refuse(c, 401, "not_a_host", first.error, NEW_TOKEN));
   const body = await readBody(c, schema);
   if (!body.ok) return body;
-  const who = { host: first.value.name, remoteAddress, ownAddresses: body.value.addresses };
-  const sender = await senderOfReport(first.value, who, { ...deps, seats: deps.hub.seats });
+  const candidate = { host: first.value.name, remoteAddress, ownAddresses: body.value.addresses };
+  const sender = await senderOfReport(first.value, candidate, {
+    ...deps,
+    cloneDetector: deps.hub.cloneDetector,
+  });
   const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Again: see readHostsBody().
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
   if (sender === "copy") return err(refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW));
@@ -199,14 +208,20 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   const aheadMs = (body.value.wallMs ?? use.atMs) - use.atMs;
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
-  const taken = await answersElsewhere(deps, { host, remoteAddress });
-  if (taken !== undefined)
-    return refuse(c, 409, "host_is_connected", `${host} is a member and answers at ${taken}`, {
-      next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
-    });
-  const turnMs =
+  const otherAddress = await addressOfOtherMachine(deps, { host, remoteAddress });
+  if (otherAddress !== undefined)
+    return refuse(
+      c,
+      409,
+      "host_is_connected",
+      `${host} is a member and answers at ${otherAddress}`,
+      {
+        next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
+      },
+    );
+  const groupWaitMs =
     group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
-  if (turnMs > 0) return tooSoon(c, turnMs, "too many hosts joined with this token");
+  if (groupWaitMs > 0) return tooSoon(c, groupWaitMs, "too many hosts joined with this token");
   // Before the token is used: a request that cannot be signed must not cost it.
   const memberSinceMs = memberSince(use.atMs);
   const issued = await issuer.issue(csr, {
@@ -220,7 +235,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   if (!joined.ok) return refuseJoin(c, joined.error, host);
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a repeat
   hub.noteCertificate(host, issued.value.notAfterMs);
-  hub.seats.forget(host); // whoever had this name on a copy of the machine has it by right now
+  hub.cloneDetector.forget(host); // whoever had this name on a copy of the machine has it by right now
   return c.json({
     host: joined.value.name,
     trustDomain: issuer.trustDomain,
@@ -230,10 +245,10 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
 }
 
 /** A report that lost the race against other servers was not stored. After a 503 the agent sends it again. */
-const unlessLost = (c: Context, stored: Result<unknown, Refusal>, answer: object): Response =>
+const unlessLost = (c: Context, stored: Result<unknown, Refusal>, body: object): Response =>
   !stored.ok && stored.error.code === "conflict"
     ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
-    : c.json(answer);
+    : c.json(body);
 
 /** Reads the body, then checks the sender again. A host could delay its body until it is removed and another host has its name. */
 async function readHostsBody<T>(
@@ -247,12 +262,12 @@ async function readHostsBody<T>(
 }
 
 /** Answers whether the sender can go on with its certificate or has to join again. Changes nothing. */
-async function tellMembership(
+async function membershipResponse(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
 ): Promise<Response> {
   const { peer, remoteAddress } = c.env;
-  const answer = (reason?: string): Response => {
+  const respond = (reason?: string): Response => {
     const body: MembershipResponse =
       reason === undefined ? { isMember: true } : { isMember: false, reason };
     return c.json(body);
@@ -261,13 +276,13 @@ async function tellMembership(
     const waitMs = deps.limits.expiredCheck(remoteAddress); // Any stranger can show an expired certificate.
     if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from here");
     const found = await returningHost(peer, deps);
-    return answer(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
+    return respond(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
   }
   const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
   if (!host.ok)
-    return peer.is === "verified" ? answer(host.error) : refuse(c, 401, "not_a_host", host.error);
-  const isCopy = deps.hub.seats.isCopy({ host: host.value.name, remoteAddress });
-  return answer(isCopy ? A_COPY : undefined);
+    return peer.is === "verified" ? respond(host.error) : refuse(c, 401, "not_a_host", host.error);
+  const isCopy = deps.hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress });
+  return respond(isCopy ? A_COPY : undefined);
 }
 
 /** Its own certificate alone: with that it asks for the others as every host does. */
@@ -298,7 +313,7 @@ async function issueToReturning(
       next: "ask for that one alone, then for the others",
     });
   // Operators can see it in the audit, because a copy of this host's disk comes back like this, too.
-  const back = returned(host.name, issuedAtMs, whereText(remoteAddress));
+  const back = recordHostReturn(host.name, issuedAtMs, whereText(remoteAddress));
   const changed = await deps.mesh.changeHosts(`host/${host.name}`, back);
   if (!changed.ok) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // expelled meanwhile
   const { identity, certificates } = issued.value;
@@ -310,16 +325,18 @@ async function issueToReturning(
 }
 
 /** Where a machine answers as this host now, if it is another than asks: a token must not take its place. */
-async function answersElsewhere(
+async function addressOfOtherMachine(
   { hub, isElsewhere }: AgentRoutesDeps,
-  who: Claimant,
+  candidate: Candidate,
 ): Promise<string | undefined> {
-  const { addresses = [], areAddressesPinned } = hub.recordOf(who.host) ?? {};
-  if (who.remoteAddress !== undefined && addresses.includes(who.remoteAddress)) return undefined;
-  const here = await hub.seats.answering(who.host);
-  if (here !== undefined) return here.at === who.remoteAddress ? undefined : whereText(here.at);
+  const { addresses = [], areAddressesPinned } = hub.recordOf(candidate.host) ?? {};
+  if (candidate.remoteAddress !== undefined && addresses.includes(candidate.remoteAddress))
+    return undefined;
+  const here = await hub.cloneDetector.liveSession(candidate.host);
+  if (here !== undefined)
+    return here.at === candidate.remoteAddress ? undefined : whereText(here.at);
   if (areAddressesPinned !== false) return undefined;
-  const isThere = await isElsewhere(who.host).catch(() => false); // with Consul away no host can join anyway
+  const isThere = await isElsewhere(candidate.host).catch(() => false); // with Consul away no host can join anyway
   return isThere ? addresses[0] : undefined;
 }
 

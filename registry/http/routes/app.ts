@@ -17,7 +17,7 @@ export type AppDeps = AgentRoutesDeps &
     /** This server reaches its store. */
     isReady(): boolean;
     /** `route`: `METHOD /path` as it is declared, or `none`. */
-    answered?(route: string, status: number): void;
+    onResponse?(route: string, status: number): void;
   };
 
 /** For load balancers, by GET, and for the other servers, by POST. */
@@ -43,7 +43,7 @@ export function createApp(deps: AppDeps) {
     const startMs = deps.clock.nowMs();
     await next();
     const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
-    deps.answered?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
+    deps.onResponse?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
     if (!deps.log.isDebug) return;
     const { peer, remoteAddress } = c.env;
     deps.log.debug("request answered", {

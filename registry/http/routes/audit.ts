@@ -1,25 +1,29 @@
 // The audit for operators: the newest records by a filter, and an export that resumes at a cursor and reports gaps.
 import { Hono } from "hono";
-import { AUDIT_CURSOR, type AuditPage, isWanted } from "../../../agent/api/operator/audit.ts";
+import {
+  AUDIT_CURSOR,
+  type AuditPage,
+  matchesAuditFilter,
+} from "../../../agent/api/operator/audit.ts";
 import type { AuditResponse } from "../../../agent/api/operator/operator-api.ts";
 import type { AuditSpan, Position, Store } from "../../store/store.ts";
 import { refuse } from "../errors.ts";
 import type { OperatorEnv } from "../require-operator.ts";
 
-export const AUDIT_ANSWER_MAX = 1_000;
+export const AUDIT_LIMIT_MAX = 1_000;
 export const PAGE_VERSIONS_MAX = 100;
 
 export function auditRoutes({ store }: { readonly store: Store }) {
   return new Hono<OperatorEnv>()
     .get("/v1/audit", async (c) => {
-      const { limit: asked = "100", who, text, sinceMs = "0" } = c.req.query();
-      const limit = Number(asked);
-      if (!Number.isInteger(limit) || limit < 1 || limit > AUDIT_ANSWER_MAX)
-        return refuse(c, 400, "invalid_limit", `limit must be from 1 to ${AUDIT_ANSWER_MAX}`);
+      const { limit: limitText = "100", who, text, sinceMs = "0" } = c.req.query();
+      const limit = Number(limitText);
+      if (!Number.isInteger(limit) || limit < 1 || limit > AUDIT_LIMIT_MAX)
+        return refuse(c, 400, "invalid_limit", `limit must be from 1 to ${AUDIT_LIMIT_MAX}`);
       if (!/^\d{1,15}$/.test(sinceMs))
         return refuse(c, 400, "invalid_since", "sinceMs must be milliseconds since 1970");
       const newest = await store.audit(limit, { who, text, hasChanges: true });
-      const records = newest.filter((one) => isWanted(one, { sinceMs: Number(sinceMs) }));
+      const records = newest.filter((one) => matchesAuditFilter(one, { sinceMs: Number(sinceMs) }));
       return c.json({ records } satisfies AuditResponse);
     })
     .get("/v1/audit/export", async (c) => {
@@ -43,7 +47,7 @@ export function auditRoutes({ store }: { readonly store: Store }) {
 
 /** A version that the store has not kept was dropped, or damaged there. */
 function pageOf(
-  { records: found, kept, isLast, wholeFrom }: AuditSpan,
+  { records: found, ranges: kept, isLast, wholeFrom }: AuditSpan,
   after: number,
   now: Position,
 ): AuditPage {

@@ -1,7 +1,7 @@
 // Certificates of gateways: given by operators or ordered by ACME, listed without their keys, deleted. push/ sends them on.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { saysHttp } from "../../../agent/api/networking/gateway.ts";
+import { isHttpProtocol } from "../../../agent/api/networking/gateway.ts";
 import {
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,
@@ -18,9 +18,9 @@ import { checkCredential } from "../../ca/check-credential.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import { termsOf } from "../../credentials/acme-order.ts";
 import type { CertificateOrders } from "../../credentials/certificate-orders.ts";
-import type { Kept, SecretBook } from "../../credentials/kept-secrets.ts";
+import type { SecretCodec, StoredCredential } from "../../credentials/stored-secrets.ts";
 import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "../../model/gateway-secrets.ts";
-import { edgeGateways } from "../../model/gateways.ts";
+import { normalizedGateways } from "../../model/gateways.ts";
 import type { MeshState, SealedSecret, Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
 import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
@@ -28,8 +28,8 @@ import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 export interface CredentialRoutesDeps {
   readonly store: Store;
   readonly mesh: Mesh;
-  readonly secrets: SecretBook;
-  readonly orders: Pick<CertificateOrders, "look">;
+  readonly secrets: SecretCodec;
+  readonly orders: Pick<CertificateOrders, "reconcile">;
   readonly clock: Clock;
 }
 
@@ -57,10 +57,10 @@ const orderBody: z.ZodType<OrderRequest> = z.strictObject({
 const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
 
 export function credentialRoutes(deps: CredentialRoutesDeps) {
-  const { store, mesh, secrets: book, clock } = deps;
+  const { store, mesh, secrets: secretCodec, clock } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/credentials", async (c) => {
-      const credentials = book.views(await store.state(), clock.wallMs());
+      const credentials = secretCodec.views(await store.state(), clock.wallMs());
       return c.json({ credentials } satisfies CredentialsResponse);
     })
     .put("/v1/credentials/:name", bounded(BODY_BYTES_MAX), async (c) => {
@@ -71,10 +71,15 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       const by = { who: c.get("operator"), atMs: clock.wallMs() };
       const checked = checkCredential(body.value, by.atMs);
       if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
-      const { warnings, ...kept } = checked.value;
-      const put = await replace(deps, name, by, book.seal(secretOf(name), { ...kept, ...by }));
+      const { warnings, ...checkedParts } = checked.value;
+      const put = await replace(
+        deps,
+        name,
+        by,
+        secretCodec.seal(secretOf(name), { ...checkedParts, ...by }),
+      );
       if (!put.ok) return refuse(c, 409, ...TOO_MANY);
-      const credential = book
+      const credential = secretCodec
         .views(await store.state(), clock.wallMs())
         .find((one) => one.name === name);
       if (credential === undefined) return refuse(c, 409, ...DELETED);
@@ -139,7 +144,7 @@ async function replace(
 }
 
 async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promise<Response> {
-  const { store, secrets: book, orders, clock } = deps;
+  const { store, secrets: secretCodec, orders, clock } = deps;
   const body = await readOperatorsBody(c, orderBody);
   if (!body.ok) return body.error;
   const name = c.req.param("name") ?? "";
@@ -157,13 +162,19 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
       next: "read them; --agree-to-terms says that you agree",
     });
   }
-  const { authorities } = book.read<Kept>(state.secrets, secretOf(name)) ?? {};
+  const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
   const by = { who: c.get("operator"), atMs: clock.wallMs() };
-  const sealed = book.seal(orderOf(name), { ...wanted, server, authorities, isFirst: true, ...by });
+  const sealed = secretCodec.seal(orderOf(name), {
+    ...wanted,
+    server,
+    authorities,
+    isFirst: true,
+    ...by,
+  });
   const put = await replace(deps, name, by, sealed);
   if (!put.ok) return refuse(c, 409, ...TOO_MANY);
-  void orders.look();
-  const credential = book
+  void orders.reconcile();
+  const credential = secretCodec
     .views(await store.state(), clock.wallMs())
     .find((one) => one.name === name);
   if (credential === undefined) return refuse(c, 409, ...DELETED);
@@ -183,6 +194,6 @@ function flawOf(named: readonly string[]): string | undefined {
 }
 
 const servesPort80 = (resources: MeshState["resources"]): boolean =>
-  edgeGateways(resources)
+  normalizedGateways(resources)
     .flatMap(({ servers }) => servers)
-    .some(({ port }) => port.number === 80 && saysHttp(port.protocol));
+    .some(({ port }) => port.number === 80 && isHttpProtocol(port.protocol));

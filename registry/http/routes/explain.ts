@@ -2,19 +2,19 @@
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
-import type { DecisionAnswer } from "../../../agent/api/session/decisions.ts";
+import type { DecisionResponse } from "../../../agent/api/session/decisions.ts";
 import type {
-  ExplainAnswer,
-  ExplainQuestion,
-  ExplainRefusal,
+  ExplainError,
+  ExplainQuery,
+  ExplainResponse,
 } from "../../../agent/api/session/explain.ts";
 import { err, type Result } from "../../../agent/base/result.ts";
-import { answerQuestion } from "../../../agent/policy/explain/query.ts";
+import { explainQuery } from "../../../agent/policy/explain/query.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import { namespaceOf } from "../../diagnose/denial-view.ts";
 import { meshDirectory } from "../../diagnose/explain-mesh.ts";
 import { findDecision } from "../../diagnose/find-decision.ts";
-import { inert } from "../../diagnose/recall.ts";
+import { sanitized } from "../../diagnose/recall.ts";
 import { withoutHeaderValues } from "../../model/redact.ts";
 import type { OtherServers } from "../../peers/other-servers.ts";
 import type { Hub } from "../../push/hub.ts";
@@ -28,7 +28,7 @@ export interface ExplainDeps {
 }
 
 const name = z.string().min(1).max(1_024);
-const question = z.strictObject({
+const querySchema = z.strictObject({
   from: name,
   to: name,
   port: z.int().min(1).max(65_535).optional(),
@@ -50,7 +50,7 @@ const STATUS = {
   no_such_port: 404,
   not_here: 404,
   invalid_question: 400,
-} as const satisfies Record<ExplainRefusal["code"], number>;
+} as const satisfies Record<ExplainError["code"], number>;
 
 interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | "clock"> {
   readonly mesh: ExplainDeps["mesh"] & CallAuditDeps["mesh"];
@@ -61,10 +61,10 @@ export function explainRoutes(deps: ExplainRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
     .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readBody(c, question);
+      const body = await readBody(c, querySchema);
       if (!body.ok) return body.error;
-      const answer = answered(c, deps, body.value);
-      return answer.ok ? c.json(answer.value) : answer.error;
+      const result = evaluate(c, deps, body.value);
+      return result.ok ? c.json(result.value) : result.error;
     });
 }
 
@@ -84,40 +84,40 @@ async function showDecision(
   }
   const namespace = namespaceOf(found.value.record);
   if (!mayTap(c.get("roles"), namespace)) {
-    const message = `this call needs the role ${inert(tapperOf(namespace))} or admin`;
+    const message = `this call needs the role ${sanitized(tapperOf(namespace))} or admin`;
     return refuse(c, 403, "forbidden", message, { next: WITHOUT_ROLE });
   }
   const refusal = await auditReading(c, c.get("operator"), deps);
-  return refusal ?? c.json(found.value satisfies DecisionAnswer);
+  return refusal ?? c.json(found.value satisfies DecisionResponse);
 }
 
 /** For the dashboard's graph: only who calls whom, as a URL names them. */
 export function explainEdge(c: Context, deps: ExplainDeps): Response {
-  const answer = answerBody(c, deps, c.req.query());
-  if (!answer.ok) return answer.error;
-  const results = answer.value.results.map(({ hosts, explanation }) => ({
+  const result = explainBody(c, deps, c.req.query());
+  if (!result.ok) return result.error;
+  const results = result.value.results.map(({ hosts, explanation }) => ({
     hosts,
     explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
   }));
-  return c.json({ ...answer.value, results } satisfies ExplainAnswer);
+  return c.json({ ...result.value, results } satisfies ExplainResponse);
 }
 
 /** Checks `body` as POST /v1/explain does, and answers it. The message of a malformed field begins with the field's name. */
-export function answerBody(c: Context, deps: ExplainDeps, body: unknown): Answered {
-  const asked = question.safeParse(body);
-  if (asked.success) return answered(c, deps, asked.data);
-  const [issue] = asked.error.issues;
+export function explainBody(c: Context, deps: ExplainDeps, body: unknown): ExplainOutcome {
+  const query = querySchema.safeParse(body);
+  if (query.success) return evaluate(c, deps, query.data);
+  const [issue] = query.error.issues;
   return err(refuse(c, 400, "invalid_question", `${String(issue?.path[0])}: ${issue?.message}`));
 }
 
-type Answered = Result<ExplainAnswer, Response>;
+type ExplainOutcome = Result<ExplainResponse, Response>;
 
-function answered(c: Context, { hub, mesh }: ExplainDeps, asked: ExplainQuestion): Answered {
+function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
   const { latest } = hub;
   if (latest === undefined)
     return err(refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" }));
-  const answer = answerQuestion(meshDirectory(latest, mesh.settings), asked);
-  if (answer.ok) return answer;
-  const { code, message, next } = answer.error;
+  const result = explainQuery(meshDirectory(latest, mesh.settings), query);
+  if (result.ok) return result;
+  const { code, message, next } = result.error;
   return err(refuse(c, STATUS[code], code, message, { next }));
 }

@@ -7,7 +7,7 @@ import type {
   GrantsResponse,
 } from "../../../agent/api/operator/operator-api.ts";
 import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import { granted } from "../../changes/host-changes.ts";
+import { setServiceAccounts } from "../../changes/host-changes.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { Store } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
@@ -37,22 +37,22 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
     .post("/v1/hosts/:name/grants", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, grantBody);
       if (!body.ok) return body.error;
-      const { change, serviceAccounts: asked } = body.value;
+      const { change, serviceAccounts: requested } = body.value;
       const host = c.req.param("name");
       const before = (await store.host(host))?.serviceAccounts ?? [];
       const problems =
-        change === "remove" ? [] : problemsOfAccounts(asked, change === "add" ? before : []);
+        change === "remove" ? [] : problemsOfAccounts(requested, change === "add" ? before : []);
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "this grant cannot be made", { problems });
-      let held: readonly string[] = [];
+      let accounts: readonly string[] = [];
       const compute: Compute = (now) => {
-        held = CHANGES[change](asked)(now);
-        return held;
+        accounts = CHANGES[change](requested)(now);
+        return accounts;
       };
-      const changed = await mesh.changeHosts(c.get("operator"), granted(host, compute));
+      const changed = await mesh.changeHosts(c.get("operator"), setServiceAccounts(host, compute));
       if (changed.ok) {
-        const isChanged = held.join() !== before.join();
-        const serviceAccounts = [...held].sort();
+        const isChanged = accounts.join() !== before.join();
+        const serviceAccounts = [...accounts].sort();
         return c.json({ host, serviceAccounts, isChanged } satisfies GrantResponse);
       }
       if (changed.error.code === "not_found")
@@ -66,12 +66,14 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
     });
 }
 
-type Compute = (held: readonly string[]) => readonly string[];
-const CHANGES: Readonly<Record<GrantRequest["change"], (asked: readonly string[]) => Compute>> = {
-  add: (asked) => (held) => [...new Set([...held, ...asked])],
-  remove: (asked) => (held) => held.filter((one) => !asked.includes(one)),
-  set: (asked) => (held) =>
-    held.length === new Set(asked).size && asked.every((one) => held.includes(one))
-      ? held
-      : [...new Set(asked)],
-};
+type Compute = (accounts: readonly string[]) => readonly string[];
+const CHANGES: Readonly<Record<GrantRequest["change"], (requested: readonly string[]) => Compute>> =
+  {
+    add: (requested) => (accounts) => [...new Set([...accounts, ...requested])],
+    remove: (requested) => (accounts) => accounts.filter((one) => !requested.includes(one)),
+    set: (requested) => (accounts) =>
+      accounts.length === new Set(requested).size &&
+      requested.every((one) => accounts.includes(one))
+        ? accounts
+        : [...new Set(requested)],
+  };

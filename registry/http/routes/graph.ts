@@ -9,7 +9,7 @@ import {
 } from "../../../agent/api/session/edges.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { NO_FACTS } from "../../model/mesh-index.ts";
+import { EMPTY_MESH_INDEX } from "../../model/mesh-index.ts";
 import type { Hub } from "../../push/hub.ts";
 import { graphOf } from "../../traffic/edge-graph.ts";
 import type { EdgeHistory } from "../../traffic/edge-history.ts";
@@ -35,7 +35,7 @@ export async function graphNow(
   const whole = await traffic.read(
     windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
   );
-  const graph = graphOf(whole, hub.latest?.facts ?? NO_FACTS, { nowMs, windowSeconds, by });
+  const graph = graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds, by });
   return { graph, connected: whole.connected.size };
 }
 

@@ -18,7 +18,7 @@ export function groupWarnings(
   const usable = tokens.filter((token) => isUsable(token, clock.wallMs()));
   const groups = new Set([...usable, ...state.hosts].flatMap(({ group }) => group?.name ?? []));
   const clashes = new Map(clashesIn(state).map((one) => [`${one.winner} ${one.loser}`, one]));
-  const { length: held } = absent.held;
+  const { length: deferredCount } = absent.deferred;
   const warnings = [
     ...[...groups].sort().flatMap((name) => {
       const own = usable.filter(({ group }) => group?.name === name);
@@ -28,10 +28,10 @@ export function groupWarnings(
       ({ host, winner, loser }) =>
         `${loser} does not run on host ${host}, because ${winner} has the same processes there`,
     ),
-    ...(held === 0
+    ...(deferredCount === 0
       ? []
       : [
-          `most hosts are away, so the removal of ${held} is held: check the server's network, or run \`meshctl host prune\` if they are gone`,
+          `most hosts are away, so the removal of ${deferredCount} is held: check the server's network, or run \`meshctl host prune\` if they are gone`,
         ]),
   ];
   return warnings.length === 0 ? {} : { groupWarnings: warnings };

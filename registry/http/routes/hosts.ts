@@ -10,7 +10,7 @@ import type {
 } from "../../../agent/api/operator/operator-api.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import { labels as anyLabels } from "../../../agent/api/schema/schema-parts.ts";
-import { configured } from "../../changes/host-changes.ts";
+import { configureHost } from "../../changes/host-changes.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import type { AbsentHosts } from "../../controllers/absent-hosts.ts";
 import { withGroupMembers } from "../../model/group-members.ts";
@@ -66,7 +66,7 @@ async function configure(
 ): Promise<Response> {
   const body = await readOperatorsBody(c, settingsBody);
   if (!body.ok) return body.error;
-  const compute = configured(name, (before) => changed(before, body.value));
+  const compute = configureHost(name, (before) => changed(before, body.value));
   const state = await deps.store.state();
   const before = state.hosts.find((host) => host.name === name);
   if (before === undefined)
@@ -121,11 +121,11 @@ function viewOf(
   { absent }: HostRoutesDeps,
 ): HostView {
   const { name, labels = {}, group, removeAfterMs } = host;
-  const awayMs = absent.awayMs(host);
+  const awayMs = absent.absentMs(host);
   return {
     ...{ name, labels, workloads: workloads.get(name) ?? [] },
     ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
-    ...(awayMs === undefined ? {} : { awayMs }),
+    ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),
   };
 }

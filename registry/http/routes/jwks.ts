@@ -25,7 +25,7 @@ type Fetched = Promise<Result<readonly PublicKey[], string>>;
 /** Shorter than hosts wait for an answer. */
 const TIMEOUT_MS = 8_000;
 /** Hosts that ask within this share one answer. Longer, and a new key would be known that much later. */
-const KEPT_MS = 2_000;
+const CACHE_MS = 2_000;
 
 const keysBody = z.object({ url: z.string().max(2_400) });
 
@@ -33,10 +33,10 @@ export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
   const fetched = new Map<string, { readonly keys: Fetched; readonly atMs: number }>();
   const keysOf = (url: string): Fetched => {
     const nowMs = clock.nowMs();
-    for (const [one, { atMs }] of fetched) if (atMs + KEPT_MS < nowMs) fetched.delete(one);
+    for (const [one, { atMs }] of fetched) if (atMs + CACHE_MS < nowMs) fetched.delete(one);
     const known = fetched.get(url);
     if (known !== undefined) return known.keys;
-    const keys = fetchKeys(url, { timeoutMs: TIMEOUT_MS, placesOf: () => [] });
+    const keys = fetchKeys(url, { timeoutMs: TIMEOUT_MS, endpointsOf: () => [] });
     fetched.set(url, { keys, atMs: nowMs });
     return keys;
   };

@@ -6,16 +6,16 @@ import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { ok } from "../../../agent/base/result.ts";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { verified } from "../../../test/support/server/linked-servers.ts";
-import { type Holder, Seats } from "../../push/clone-detector.ts";
+import { CloneDetector, type Holder } from "../../push/clone-detector.ts";
 import type { HostRecord } from "../../store/store.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
 import { SESSION_UNLISTED_MS } from "./leave.ts";
 
 type Server = "a" | "b";
-const [STATED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
+const [PINNED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
 const HOST: HostRecord = {
   ...{ name: "vm1", serviceAccounts: [], joinedAtMs: 0 },
-  ...{ addresses: [STATED, SECOND], areAddressesPinned: true },
+  ...{ addresses: [PINNED, SECOND], areAddressesPinned: true },
 };
 let record: HostRecord | undefined;
 let holders: Map<Server, Holder>;
@@ -28,7 +28,7 @@ beforeEach(() => {
 });
 
 function connect(server: Server, remoteAddress: string | undefined): void {
-  holders.set(server, { host: "vm1", remoteAddress, answers: async () => true });
+  holders.set(server, { host: "vm1", remoteAddress, isAlive: async () => true });
   listed?.add(server);
 }
 
@@ -40,14 +40,14 @@ function stop(server: Server, lateMs = 1_000): void {
 
 /** Returns `left`, or the code of the refusal. */
 async function leave(server: Server, remoteAddress: string | undefined): Promise<string> {
-  const seats = new Seats({
-    ...{ clock, log: SILENT_LOG, addressOf: () => STATED },
+  const clones = new CloneDetector({
+    ...{ clock, log: SILENT_LOG, addressOf: () => PINNED },
     holderOf: () => holders.get(server),
   });
   const deps = {
     issuer: { trustDomain: "mesh.test" },
     store: { host: async () => record },
-    hub: { seats, recordOf: () => record },
+    hub: { seats: clones, recordOf: () => record },
     mesh: {
       removeHost: async () => {
         record = undefined;
@@ -67,12 +67,12 @@ async function leave(server: Server, remoteAddress: string | undefined): Promise
   } as unknown as AgentRoutesDeps;
   const peer = verified(hostIdentity("mesh.test", "vm1"));
   const request = new Request("https://server/v1/self", { method: "DELETE" });
-  const answer = await agentRoutes(deps).fetch(request, { peer, remoteAddress });
-  expect(record === undefined).toBe(answer.ok);
-  return answer.ok ? "left" : ((await answer.json()) as ApiError).error.code;
+  const response = await agentRoutes(deps).fetch(request, { peer, remoteAddress });
+  expect(record === undefined).toBe(response.ok);
+  return response.ok ? "left" : ((await response.json()) as ApiError).error.code;
 }
 
-test.each([STATED, TRANSLATED])(
+test.each([PINNED, TRANSLATED])(
   "a copy removes its original, which calls from %s, at neither server",
   async (original) => {
     connect("a", original);
@@ -84,9 +84,9 @@ test.each([STATED, TRANSLATED])(
 );
 
 test("a copy does not remove an original that moves to this server during the wait", async () => {
-  connect("a", STATED);
+  connect("a", PINNED);
   stop("a");
-  clock.after(500, () => connect("b", STATED));
+  clock.after(500, () => connect("b", PINNED));
   expect(await leave("b", COPY)).toBe("serves_elsewhere");
 });
 
@@ -104,7 +104,7 @@ test("a copy does not remove its original while the list of sessions cannot be r
   expect(await leave("b", COPY)).toBe("store_unavailable");
 });
 
-for (const from of [STATED, SECOND, TRANSLATED, undefined])
+for (const from of [PINNED, SECOND, TRANSLATED, undefined])
   for (const server of ["a", "b"] as const) {
     const name = `the host leaves from ${from ?? "loopback"} at server ${server}`;
 

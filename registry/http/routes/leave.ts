@@ -4,7 +4,7 @@ import type { LeaveResponse } from "../../../agent/api/session/session.ts";
 import type { Timers } from "../../../agent/base/clock.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import type { Mesh } from "../../changes/mesh.ts";
-import type { Claimant } from "../../push/clone-detector.ts";
+import type { Candidate } from "../../push/clone-detector.ts";
 import type { Hub } from "../../push/hub.ts";
 import type { Store } from "../../store/store.ts";
 import { refuse } from "../errors.ts";
@@ -61,13 +61,13 @@ export async function leave(
 /** Where the host's agent is, if not where this request comes from: a copy of a machine must not take its original out of the mesh. */
 async function servesElsewhere(
   { hub, isElsewhere }: LeaveDeps,
-  who: Claimant,
+  candidate: Candidate,
 ): Promise<string | undefined> {
-  const here = hub.seats.servesElsewhere(who);
-  const record = hub.recordOf(who.host);
-  const [stored = who.remoteAddress] = record?.addresses ?? [];
-  if (here !== undefined || stored === who.remoteAddress) return here;
+  const here = hub.cloneDetector.servesElsewhere(candidate);
+  const record = hub.recordOf(candidate.host);
+  const [stored = candidate.remoteAddress] = record?.addresses ?? [];
+  if (here !== undefined || stored === candidate.remoteAddress) return here;
   if (record?.areAddressesPinned === true) return undefined; // leave() checks these.
   // With Consul away nothing can be removed anyway, and that is told in its place.
-  return (await isElsewhere(who.host).catch(() => false)) ? stored : undefined;
+  return (await isElsewhere(candidate.host).catch(() => false)) ? stored : undefined;
 }

@@ -11,15 +11,15 @@ import {
 } from "../../../agent/api/operator/oidc.ts";
 import { err, ok } from "../../../agent/base/result.ts";
 import { type Logins, NO_PROVIDER } from "../../auth/logins.ts";
-import { revokedGroupTokens, uninvite } from "../../auth/operator-access.ts";
-import { boundRoles } from "../../auth/person.ts";
+import { boundRoles } from "../../auth/oidc-user.ts";
+import { revokedGroupTokens, revokeJoinTokensOf } from "../../auth/operator-access.ts";
 import { isSafeUrl } from "../../auth/provider-fetch.ts";
 import {
+  haveSameSubjects,
   isLoginSecret,
-  type LoginBook,
   NO_CHANGE,
-  namesAlike,
   type Provider,
+  type SessionStore,
 } from "../../auth/session-store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
 import { bearerOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
@@ -28,7 +28,7 @@ import { refuseLogin } from "./login.ts";
 
 export interface OidcRoutesDeps
   extends Pick<AccessRoutesDeps, "store" | "mesh" | "clock" | "accessEnded"> {
-  readonly people: LoginBook;
+  readonly userSessions: SessionStore;
   readonly logins: Logins;
 }
 
@@ -75,10 +75,10 @@ const bindingBody = z.strictObject({
 });
 
 export function oidcRoutes(deps: OidcRoutesDeps) {
-  const { mesh, people, clock, accessEnded } = deps;
+  const { mesh, userSessions, clock, accessEnded } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/oidc", async (c) => {
-      const provider = await people.provider();
+      const provider = await userSessions.provider();
       return provider === undefined ? refuseLogin(c, NO_PROVIDER) : c.json(viewOf(provider));
     })
     .put("/v1/oidc", bounded(BODY_BYTES_MAX), (c) => setProvider(c, deps))
@@ -101,17 +101,19 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
     })
     .get("/v1/oidc/sessions", async (c) => c.json(await sessionsOf(deps)))
     .delete("/v1/oidc/sessions/:operator", (c) => endSessions(c, deps))
-    .post("/v1/logout", async (c) => c.json({ hasEnded: await people.end(bearerOf(c) ?? "") }));
+    .post("/v1/logout", async (c) =>
+      c.json({ hasEnded: await userSessions.end(bearerOf(c) ?? "") }),
+    );
 }
 
-const viewOf = ({ clientSecret, caPem, ...shown }: Provider): ProviderView => ({
-  ...shown,
+const viewOf = ({ clientSecret, caPem, ...rest }: Provider): ProviderView => ({
+  ...rest,
   hasClientSecret: clientSecret !== undefined,
   hasCa: caPem !== undefined,
 });
 
 async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
-  const { mesh, people, logins, clock } = deps;
+  const { mesh, userSessions, logins, clock } = deps;
   const body = await readOperatorsBody(c, providerBody);
   if (!body.ok) return body.error;
   const wanted = body.value;
@@ -125,14 +127,15 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   if (refusal !== undefined) return refusal;
   let provider: Provider = { ...wanted, bindings: [] };
   const stored = await mesh.changeAccess<"other_issuer">(({ secrets }) => {
-    const before = people.providerIn(secrets);
+    const before = userSessions.providerIn(secrets);
     provider = { ...wanted, bindings: before?.bindings ?? [] };
     if (provider.bindings.length > 0 && before?.issuer !== wanted.issuer)
       return err("other_issuer");
-    const ended = before && namesAlike(before, wanted) ? [] : people.sessionsIn(secrets);
+    const ended =
+      before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
     return ok({
       ...NO_CHANGE,
-      putSecrets: [people.sealProvider(provider)],
+      putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
       who: c.get("operator"),
       what: [
@@ -149,12 +152,12 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
 }
 
 async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
-  const { mesh, people, clock } = deps;
+  const { mesh, userSessions, clock } = deps;
   const body = await readOperatorsBody(c, bindingBody);
   if (!body.ok) return body.error;
   const { subject, roles } = body.value;
   const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(({ secrets }) => {
-    const before = people.providerIn(secrets);
+    const before = userSessions.providerIn(secrets);
     if (before === undefined) return err("none");
     const old = before.bindings.find((one) => one.subject === subject)?.roles;
     const others = before.bindings.filter((one) => one.subject !== subject);
@@ -165,7 +168,7 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
       roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
     return ok({
       ...NO_CHANGE,
-      putSecrets: [people.sealProvider({ ...before, bindings })],
+      putSecrets: [userSessions.sealProvider({ ...before, bindings })],
       who: c.get("operator"),
       what: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
       atMs: clock.wallMs(),
@@ -180,10 +183,14 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
     : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { next });
 }
 
-async function sessionsOf({ store, people, clock }: OidcRoutesDeps): Promise<SessionsResponse> {
+async function sessionsOf({
+  store,
+  userSessions,
+  clock,
+}: OidcRoutesDeps): Promise<SessionsResponse> {
   const { secrets } = await store.access();
-  const bindings = people.providerIn(secrets)?.bindings ?? [];
-  const live = people.sessionsIn(secrets).filter((one) => clock.wallMs() < one.expiresAtMs);
+  const bindings = userSessions.providerIn(secrets)?.bindings ?? [];
+  const live = userSessions.sessionsIn(secrets).filter((one) => clock.wallMs() < one.expiresAtMs);
   return {
     sessions: live.map((session) => {
       const { name: operator, isPage, createdAtMs, expiresAtMs } = session;
@@ -194,14 +201,14 @@ async function sessionsOf({ store, people, clock }: OidcRoutesDeps): Promise<Ses
 
 /** Also revokes the person's unused join tokens, which outlive sessions. */
 async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
-  const { store, mesh, people, clock } = deps;
+  const { store, mesh, userSessions, clock } = deps;
   const name = c.req.param("operator") ?? "";
   const { operators, tokens: before } = await store.access();
   const made = operators.filter(({ createdBy }) => createdBy === name).map((one) => one.name);
   const done = await mesh.changeAccess<"not_found">(({ secrets, tokens }) => {
     const atMs = clock.wallMs();
-    const ended = people.sessionsIn(secrets).filter((one) => one.name === name);
-    const { removeTokens, what } = uninvite(name, tokens, atMs);
+    const ended = userSessions.sessionsIn(secrets).filter((one) => one.name === name);
+    const { removeTokens, what } = revokeJoinTokensOf(name, tokens, atMs);
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({

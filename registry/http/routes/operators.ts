@@ -6,25 +6,25 @@ import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import {
   type ApplyResponse,
   type DeleteResponse,
-  type ExpelResponse,
   type HostStatus,
   type ListResponse,
   type LoginResponse,
   type MeshStatus,
   OPERATOR_BODY_BYTES_MAX,
+  type RemoveHostResponse,
   type SeenAt,
   type SourceStatus,
   type ValidateResponse,
 } from "../../../agent/api/operator/operator-api.ts";
-import { isAdmin, type Role, writtenBy } from "../../../agent/api/operator/roles.ts";
+import { isAdmin, type Role, writableNamespaces } from "../../../agent/api/operator/roles.ts";
 import {
   type MemberReport,
-  type MembersAnswer,
+  type MembersResponse,
   SERVER_MEMBER,
   wrongClockOf,
 } from "../../../agent/api/session/gossip.ts";
 import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
-import { laterCheck } from "../../auth/later-changes.ts";
+import { escalationCheck } from "../../auth/escalation-check.ts";
 import { isUsable } from "../../auth/operator-access.ts";
 import { rolesOf } from "../../auth/operator-token.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
@@ -36,7 +36,7 @@ import type { Hub } from "../../push/hub.ts";
 import type { MeshState } from "../../store/store.ts";
 import { bounded, refuse } from "../errors.ts";
 import {
-  type DoorDeps,
+  type OperatorAuthDeps,
   type OperatorEnv,
   onlyOperators,
   readOperatorsBody,
@@ -60,7 +60,7 @@ export interface OperatorRoutesDeps
   extends GraphDeps,
     AccessRoutesDeps,
     AdoptionDeps,
-    DoorDeps,
+    OperatorAuthDeps,
     HostRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
@@ -98,13 +98,13 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
 /** A writer's change must stay within the role. An admin's change must leave the writers' resources within theirs. */
 async function checkFor(
   roles: readonly Role[],
-  { store, people }: OperatorRoutesDeps,
+  { store, userSessions }: OperatorRoutesDeps,
 ): Promise<EditCheck | undefined> {
   if (!isAdmin(roles)) return writerCheck(roles);
-  const bindings = (await people.provider())?.bindings ?? [];
+  const bindings = (await userSessions.provider())?.bindings ?? [];
   const all = [...(await store.operators()).map(rolesOf), ...bindings.map((one) => one.roles)];
-  const written = new Set(all.flatMap(writtenBy));
-  return written.size === 0 ? undefined : laterCheck(written);
+  const written = new Set(all.flatMap(writableNamespaces));
+  return written.size === 0 ? undefined : escalationCheck(written);
 }
 
 function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
@@ -112,7 +112,7 @@ function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
   if (code === "forbidden" && isAdmin(c.get("roles")))
     return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, next: EDIT_OR_FORCE });
   const next = code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {};
-  return refuse(c, ...wordsOf(refusal), { problems, ...next });
+  return refuse(c, ...errorResponseOf(refusal), { problems, ...next });
 }
 
 async function applyAs(
@@ -124,7 +124,9 @@ async function applyAs(
   const isForced = c.req.query("force") === "1";
   const [who, roles] = [c.get("operator"), c.get("roles")];
   // A reader's dry run is a diff: a warning about each resource would only be noise.
-  const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
+  const isUnchecked = isAdmin(roles)
+    ? isForced
+    : isDryRun && writableNamespaces(roles).length === 0;
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
   const applied = await deps.mesh.apply({
@@ -181,8 +183,8 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
             (namespace === undefined || document.metadata.namespace === namespace) &&
             (name === undefined || document.metadata.name === name),
         );
-      const shown = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
-      return c.json({ version, resources: shown } satisfies ListResponse);
+      const visible = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
+      return c.json({ version, resources: visible } satisfies ListResponse);
     })
     .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
       const roles = c.get("roles");
@@ -204,9 +206,9 @@ function meshRoutes(deps: OperatorRoutesDeps) {
       const removed = await mesh.removeHost(name, c.get("operator"));
       if (removed.ok) {
         const { epoch, version } = removed.value;
-        return c.json({ epoch, version, ...token } satisfies ExpelResponse);
+        return c.json({ epoch, version, ...token } satisfies RemoveHostResponse);
       }
-      if (removed.error.code !== "not_found") return refuse(c, ...wordsOf(removed.error));
+      if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
       return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
         next: "`meshctl status` lists them",
       });
@@ -214,14 +216,14 @@ function meshRoutes(deps: OperatorRoutesDeps) {
     .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
     .get("/v1/status", async (c) => c.json(await statusOf(deps)))
     .get("/v1/members", (c) =>
-      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersAnswer),
+      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersResponse),
     );
 }
 
 async function validGroupTokenOf(
   host: string,
   { store, clock }: OperatorRoutesDeps,
-): Promise<Pick<ExpelResponse, "validGroupToken">> {
+): Promise<Pick<RemoveHostResponse, "validGroupToken">> {
   const id = (await store.host(host))?.group?.tokenId;
   if (id === undefined) return {};
   const { tokens } = await store.access();
@@ -239,7 +241,7 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
     version,
     ...(sources.length === 0 ? {} : { sources }),
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
-    ...deps.secrets.endingSoon(state, deps.clock.wallMs()),
+    ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),
     hosts: hostStatuses(state, deps),
   };
@@ -254,7 +256,7 @@ export function hostStatuses(
   return hosts.map(({ name, addresses }): HostStatus => {
     const status = statuses.get(name);
     const nack = status?.nack;
-    const copies = hub.seats.copiesOf(name);
+    const copies = hub.cloneDetector.copiesOf(name);
     const seen = restless(name);
     const clockAheadMs = clocks.get(name);
     return {
@@ -273,9 +275,9 @@ export function hostStatuses(
   });
 }
 
-function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
-  const closed = latest?.closedAt(host) ?? [];
-  return closed.length === 0 ? {} : { closed };
+function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed"> {
+  const closed = latest?.failClosedAt(host) ?? [];
+  return closed.length === 0 ? {} : { failClosed: closed };
 }
 
 const NOT_KEPT =
@@ -287,7 +289,7 @@ const EDIT_OR_FORCE = "change or delete those resources first, or skip this chec
 const UPGRADE_OR_FORCE =
   "upgrade those agents, or store it with `meshctl apply --force`: what they cannot enforce they then refuse";
 
-function wordsOf({
+function errorResponseOf({
   code,
 }: Refusal): [status: 400 | 403 | 404 | 409, code: string, message: string] {
   switch (code) {

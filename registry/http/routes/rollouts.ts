@@ -11,7 +11,7 @@ import {
 import type { Clock } from "../../../agent/base/clock.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import type { Mesh } from "../../changes/mesh.ts";
-import { type Steer, steered } from "../../model/rollout-steps.ts";
+import { applyRolloutAction, type RolloutUpdate } from "../../model/rollout-steps.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
 import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
@@ -27,20 +27,20 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/rollouts", (c) => c.json({ rollouts: rollouts() } satisfies RolloutsResponse))
     .post("/v1/rollouts/:namespace/:name", bounded(BODY_BYTES_MAX), async (c) => {
-      const asked = await readOperatorsBody(c, body);
-      if (!asked.ok) return asked.error;
+      const request = await readOperatorsBody(c, body);
+      if (!request.ok) return request.error;
       const { namespace, name } = c.req.param();
       const who = c.get("operator");
       let status: RolloutStatus | undefined;
-      let objection = "others changed it meanwhile: try again";
-      const steer: Steer = (spec, before) => {
+      let problem = "others changed it meanwhile: try again";
+      const steer: RolloutUpdate = (spec, before) => {
         const wanted = { spec, status: before, who, nowMs: clock.wallMs() };
-        const next = steered(asked.value.action, wanted);
-        if (!next.ok) objection = next.error;
+        const next = applyRolloutAction(request.value.action, wanted);
+        if (!next.ok) problem = next.error;
         status = next.ok ? next.value : undefined;
         return status;
       };
-      const done = await mesh.steer(
+      const done = await mesh.updateRollout(
         `${namespace}/${name}`,
         who,
         steer,
@@ -55,7 +55,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
           next: "`meshctl rollout status` lists them",
         });
       if (!done.ok || status === undefined)
-        return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${objection}`);
+        return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${problem}`);
       return c.json(status satisfies RolloutStatus);
     });
 }

@@ -10,7 +10,7 @@ import type {
 import { cidr, dnsLabel } from "../../../agent/api/schema/schema-parts.ts";
 import { isUsable, revokeToken } from "../../auth/operator-access.ts";
 import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "../../ca/join-tokens.ts";
-import { removedFor } from "../../changes/host-changes.ts";
+import { removeHostsWhere } from "../../changes/host-changes.ts";
 import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "../../store/store.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
 import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
@@ -68,7 +68,7 @@ async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<
       caSha256: issuer.caSha256,
       who: c.get("operator"),
       nowMs: clock.wallMs(),
-      held: (await store.host(host))?.serviceAccounts ?? [],
+      existingAccounts: (await store.host(host))?.serviceAccounts ?? [],
     },
   );
   if (!made.ok)
@@ -103,7 +103,7 @@ async function revoke(
     });
   if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
-  const expelled = await mesh.changeHosts(who, removedFor(reasonOf));
+  const expelled = await mesh.changeHosts(who, removeHostsWhere(reasonOf));
   if (expelled.ok) return c.json({ remaining: [], expelled: names } satisfies RevokeTokenResponse);
   return refuse(c, 409, expelled.error.code, "the token is revoked, but its hosts still remain", {
     next: "run the same command again",

@@ -3,10 +3,10 @@ import { Hono } from "hono";
 import * as z from "zod";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
 import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
-  TRIAL_SECONDS_MAX,
-  TRIAL_SECONDS_MIN,
   type UpgradesRequest,
   type UpgradesResponse,
 } from "../../../agent/api/session/upgrades.ts";
@@ -34,7 +34,7 @@ const order = z.discriminatedUnion("action", [
   z.strictObject({
     action: z.literal("try"),
     build: buildName,
-    trialSeconds: z.int().min(TRIAL_SECONDS_MIN).max(TRIAL_SECONDS_MAX),
+    trialSeconds: z.int().min(CANARY_SECONDS_MIN).max(CANARY_SECONDS_MAX),
   }),
   z.strictObject({ action: z.literal("keep"), build: buildName }),
   z.strictObject({ action: z.literal("revert") }),
@@ -78,12 +78,12 @@ async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {
   for (const [service, endpoints] of hub.latest?.facts.endpoints ?? [])
     for (const { host } of endpoints)
       services.set(host, (services.get(host) ?? new Set<string>()).add(service));
-  const ask = async ({ host, order }: Orders[number]): Promise<HostUpgrade> => {
-    const answer = await hub.upgrade(host, order);
-    const outcome = answer.ok ? { report: answer.value } : { error: answer.error };
+  const send = async ({ host, order }: Orders[number]): Promise<HostUpgrade> => {
+    const reply = await hub.upgrade(host, order);
+    const outcome = reply.ok ? { report: reply.value } : { error: reply.error };
     return { host, services: [...(services.get(host) ?? [])], ...outcome };
   };
-  return { hosts: await Promise.all(orders.map(ask)) };
+  return { hosts: await Promise.all(orders.map(send)) };
 }
 
 function auditLines(orders: Orders): string[] {

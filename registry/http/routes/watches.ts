@@ -41,7 +41,7 @@ export interface WatchRoutesDeps {
 export const TICKET_MS = 3_600_000;
 const BODY_BYTES_MAX = 16_384;
 /** Of the lines of all hosts in one answer. Each host gets an equal share. */
-const ANSWER_CHARS_MAX = 8_388_608;
+const RESPONSE_CHARS_MAX = 8_388_608;
 
 const ascii = z.string().regex(/^[!-~]{1,256}$/, "must be 1 to 256 printable ASCII characters");
 const startBody = z.strictObject({
@@ -92,9 +92,9 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const change = { putOperators: [], removeOperators: [], removeTokens: [], who, atMs };
       await mesh.changeAccess(() => ok({ ...change, what: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
-      const answer = { ticket: vault.seal(sealOf(c), ticket), target, side };
+      const response = { ticket: vault.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
-      return c.json({ ...answer, warnings, servers: otherServers() } satisfies WatchResponse);
+      return c.json({ ...response, warnings, servers: otherServers() } satisfies WatchResponse);
     })
     .post("/v1/watches/calls", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, pollBody);
@@ -118,14 +118,14 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       if (!plan.ok) return plan.error;
       const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
       const holder = hashOfSecret(c.get("operator"));
-      const share = Math.floor(ANSWER_CHARS_MAX / plan.value.hosts.size);
+      const share = Math.floor(RESPONSE_CHARS_MAX / plan.value.hosts.size);
       const charsMax = Math.max(LINE_BYTES_MAX, Math.min(WATCH_CHARS_MAX, share));
       const { kind, rate, tail } = request;
-      const asked = [...plan.value.hosts].map(([host, own]) =>
-        askHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
+      const polls = [...plan.value.hosts].map(([host, own]) =>
+        pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
       );
       return c.json({
-        hosts: await Promise.all(asked),
+        hosts: await Promise.all(polls),
         servers: otherServers(),
       } satisfies WatchedCalls);
     });
@@ -156,10 +156,10 @@ function auditLine(target: string, request: WatchRequest): string {
 }
 
 /** The host's name comes from its session. Its records are its own word, so they count only for the workloads that it was asked about. */
-async function askHost(hub: Hub, host: string, watch: Watch): Promise<HostCalls> {
-  const answer = await hub.watch(host, watch);
-  if (answer?.ok !== true) return { host, error: answer?.error };
-  const { lines, ...rest } = answer.value;
+async function pollHost(hub: Hub, host: string, watch: Watch): Promise<HostCalls> {
+  const response = await hub.watch(host, watch);
+  if (response?.ok !== true) return { host, error: response?.error };
+  const { lines, ...rest } = response.value;
   if (charsOf(lines) > watch.charsMax) return { host, error: "its agent sent too much" };
   const calls = lines
     .map(parseRecord)

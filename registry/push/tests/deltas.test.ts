@@ -8,7 +8,7 @@ import {
   PushedAgent,
   PushedMesh,
 } from "../../../test/support/server/pushed-mesh.ts";
-import { granted, readyWith } from "../../changes/host-changes.ts";
+import { setReadyWorkloads, setServiceAccounts } from "../../changes/host-changes.ts";
 import { SqliteStore } from "../../store/sqlite.ts";
 import { keyOf } from "../../store/store.ts";
 
@@ -38,8 +38,8 @@ async function apply(...documents: readonly unknown[]): Promise<void> {
   expect(await world.apply(documents)).toMatchObject({ ok: true });
   await world.settle();
 }
-const heard = () => agents.map((agent) => agent.take().join(""));
-const told = () => HOSTS.filter((_, i) => agents[i]?.take().length);
+const drainBytes = () => agents.map((agent) => agent.take().join(""));
+const updatedHosts = () => HOSTS.filter((_, i) => agents[i]?.take().length);
 const acked = () => world.hub.statuses().map((status) => status.acked?.version);
 const allCurrent = () => HOSTS.map(() => world.hub.latest?.position.version);
 
@@ -58,11 +58,11 @@ beforeEach(async () => {
 afterEach(() => expect(agents.flatMap(({ faults }) => faults)).toEqual([]));
 
 test("a first version is compressed, and a small change is a small delta under one signature", async () => {
-  const [first = "", , , firstFlat = ""] = heard();
+  const [first = "", , , firstFlat = ""] = drainBytes();
   expect(first.length).toBeLessThan(firstFlat.length / 8);
   world.signatures = 0;
   await apply(route(2));
-  const [delta = "", , , flat = ""] = heard();
+  const [delta = "", , , flat = ""] = drainBytes();
   expect(delta.length).toBeLessThan(1_000);
   expect(flat.length).toBeGreaterThan(600 * 64);
   expect(world.signatures).toBe(2); // one for all deltas, one for the flat manifest
@@ -70,28 +70,28 @@ test("a first version is compressed, and a small change is a small delta under o
 });
 
 test("hosts that a change does not concern get nothing and are current; a host that enters a namespace gets its policies", async () => {
-  heard();
+  drainBytes();
   await apply(DENY);
   await world.join("new", [], "10.0.0.9");
   await world.settle();
-  expect([told(), acked()]).toEqual([[], allCurrent()]);
+  expect([updatedHosts(), acked()]).toEqual([[], allCurrent()]);
   const before = agents[0]?.running.units.length ?? 0;
   await apply(workload("bank/job", ["a"], 1001));
-  expect([told(), acked()]).toEqual([["a"], allCurrent()]);
+  expect([updatedHosts(), acked()]).toEqual([["a"], allCurrent()]);
   expect(agents[0]?.running.units).toHaveLength(before + 2);
   await apply(workload("bank/job", ["b"], 1001));
-  expect(told()).toEqual(["a", "b"]);
+  expect(updatedHosts()).toEqual(["a", "b"]);
   expect(agents[0]?.running.units).toHaveLength(before);
 });
 
 test("a host gets a version when its own grants change", async () => {
-  heard();
+  drainBytes();
   await world.mesh.changeHosts(
     "ann",
-    granted("b", (held) => [...held, "shop/other"]),
+    setServiceAccounts("b", (accounts) => [...accounts, "shop/other"]),
   );
   await world.settle();
-  expect(told()).toEqual(["b"]);
+  expect(updatedHosts()).toEqual(["b"]);
 });
 
 test("a host that refused is not current through a change that does not concern it", async () => {
@@ -111,22 +111,22 @@ test("a host that refused is not current through a change that does not concern 
 });
 
 test("after a restart, current agents get nothing, and one that is behind gets only the chunks that differ", async () => {
-  const [first = ""] = heard();
+  const [first = ""] = drainBytes();
   agents[0]?.disconnect();
   await apply(route(2));
-  heard();
+  drainBytes();
   world = new PushedMesh(world.store);
   await world.mesh.open();
   for (const agent of agents) agent.connect(world.hub);
   await world.settle();
-  const [behind = "", ...others] = heard();
+  const [behind = "", ...others] = drainBytes();
   expect([others, acked()]).toEqual([["", "", ""], allCurrent()]);
   expect(behind.length).toBeLessThan(first.length / 2);
 });
 
 test("reports of several hosts share one version, and an unknown host fails alone", async () => {
   const before = world.hub.latest?.position.version ?? 0;
-  const report = (host: string) => world.mesh.report(host, readyWith(host, ["shop/web"]));
+  const report = (host: string) => world.mesh.report(host, setReadyWorkloads(host, ["shop/web"]));
   const outcomes = await Promise.all([...HOSTS, "stranger"].map(report));
   expect(outcomes.map(({ ok }) => ok)).toEqual([true, true, true, true, false]);
   expect(world.hub.latest?.position.version).toBe(before + 1);

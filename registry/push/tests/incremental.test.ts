@@ -14,8 +14,13 @@ import {
 } from "../../../test/support/server/pushed-mesh.ts";
 import { EmbeddedCatalog } from "../../catalog/embedded.ts";
 import { Candidates } from "../../changes/candidates.ts";
-import { problemKey, trialOf } from "../../changes/check-compiles.ts";
-import { configured, granted, moved, readyWith } from "../../changes/host-changes.ts";
+import { dryCompile, problemKey } from "../../changes/compile-hosts.ts";
+import {
+  configureHost,
+  setHostAddress,
+  setReadyWorkloads,
+  setServiceAccounts,
+} from "../../changes/host-changes.ts";
 import { SqliteStore } from "../../store/sqlite.ts";
 import { keyOf, type Store } from "../../store/store.ts";
 
@@ -41,7 +46,7 @@ class Dice {
 const API = "gateway.networking.k8s.io/v1";
 
 /** Gateways of both APIs, their routes, routes for callers in the mesh, and Sidecars. */
-function randomEdge({ pick, some }: Dice) {
+function randomGatewayDocument({ pick, some }: Dice) {
   const [space, app] = [pick(...SPACES), pick(...APPS)];
   const ref = `${space}/${pick(...APPS, "other")}`;
   const [hostname, port] = [pick("a.example.org", "b.example.org"), pick(8080, 8081)];
@@ -95,7 +100,7 @@ function randomEdge({ pick, some }: Dice) {
 
 function randomDocument(dice: Dice) {
   const { pick, some } = dice;
-  if (pick(true, false, false)) return randomEdge(dice);
+  if (pick(true, false, false)) return randomGatewayDocument(dice);
   const [space, app, name] = [pick(...SPACES), pick(...APPS), pick(...APPS, "other")];
   const ref = `${space}/${name}`;
   const service = () =>
@@ -178,7 +183,7 @@ function randomDocument(dice: Dice) {
 }
 
 /** A new server over a copy of the state, so that no cache knows any object. */
-async function fromNothing(world: PushedMesh): Promise<PushedMesh> {
+async function freshServer(world: PushedMesh): Promise<PushedMesh> {
   const state = structuredClone(await world.store.state());
   const store = { state: async () => state, onForeignWrite: () => () => {} };
   const fresh = new PushedMesh(store as unknown as Store);
@@ -213,31 +218,31 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
     const expected = await oracle.mesh.change({ who: "ann", isDryRun: true }, () => removal);
     expect(verdictOf(await mesh.remove(keyOf(document), "ann"))).toEqual(verdictOf(expected));
   } else if (kind === "host") {
-    const labels = configured(host, () => ({ labels: { zone: pick("a", "b") } }));
-    const address = moved(host, `10.0.${pick(1, 2)}.${HOSTS.indexOf(host)}`);
+    const labels = configureHost(host, () => ({ labels: { zone: pick("a", "b") } }));
+    const address = setHostAddress(host, `10.0.${pick(1, 2)}.${HOSTS.indexOf(host)}`);
     await mesh.changeHosts(
       "ann",
       pick(
         labels,
         address,
-        granted(host, () => some(ACCOUNTS)),
+        setServiceAccounts(host, () => some(ACCOUNTS)),
       ),
     );
   } else {
     const ready = some(SPACES.flatMap((space) => APPS.map((app) => `${space}/${app}`)));
-    await Promise.all(some(HOSTS).map((one) => mesh.report(one, readyWith(one, ready))));
+    await Promise.all(some(HOSTS).map((one) => mesh.report(one, setReadyWorkloads(one, ready))));
   }
   return false;
 }
 
 /** One host for each outlook finds the same problems as all hosts, and needs no fewer counters. */
-async function compareOutlooks({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
-  const deps = { catalog: new EmbeddedCatalog(), forms: hub.forms, clock };
+async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
+  const deps = { catalog: new EmbeddedCatalog(), forms: hub.capabilities, clock };
   const made = new Candidates(mesh.settings, deps).make(await store.state());
   if (!made.ok) throw new Error("the stored state has no catalog");
   const [all, some] = [
-    await trialOf(made.value, HOSTS),
-    await trialOf(made.value, HOSTS, undefined, 0),
+    await dryCompile(made.value, HOSTS),
+    await dryCompile(made.value, HOSTS, undefined, 0),
   ];
   expect(some.problems.map(problemKey).sort()).toEqual(all.problems.map(problemKey).sort());
   for (const [host, count] of all.slotCounts)
@@ -246,7 +251,7 @@ async function compareOutlooks({ mesh, hub, clock, store }: PushedMesh): Promise
 
 function compareUnits(world: PushedMesh, oracle: PushedMesh, agents: readonly PushedAgent[]): void {
   for (const { host, running, faults } of agents) {
-    oracle.hub.forms.hear(host, ANNOUNCED);
+    oracle.hub.capabilities.record(host, ANNOUNCED);
     const units = oracle.hub.latest?.unitsFor(host).map(({ hash }) => hash) ?? [];
     expect(world.hub.latest?.unitsFor(host).map(({ hash }) => hash)).toEqual(units);
     const status = world.hub.statuses().find((one) => one.host === host);
@@ -268,7 +273,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
     expect((await world.apply([fillerOf(101)])).ok).toBe(true);
     const agents = HOSTS.map((host, i) => new PushedAgent(host, { isFlat: i === 3 }));
     for (const agent of agents) agent.connect(world.hub);
-    let oracle = await fromNothing(world);
+    let oracle = await freshServer(world);
     let refusals = 0;
     for (let step = 0; step < STEPS; step++) {
       const odd = dice.pick(...agents);
@@ -279,8 +284,8 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
       if (mishap === "away") odd.connect(world.hub);
       await world.settle();
       odd.isRefusing = false;
-      oracle = await fromNothing(world);
-      if (step % 8 === 7) await compareOutlooks(oracle);
+      oracle = await freshServer(world);
+      if (step % 8 === 7) await compareHostClasses(oracle);
       compareUnits(world, oracle, agents);
     }
     expect(refusals).toBeGreaterThan(0);

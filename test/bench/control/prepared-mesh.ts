@@ -7,7 +7,7 @@ import { parseJoinToken } from "../../../agent/api/session/join-token.ts";
 import type { JoinResponse } from "../../../agent/api/session/session.ts";
 import { createCsr } from "../../../agent/pki/x509.ts";
 import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";
-import { ask, type Credentials } from "../../support/server/config-server-client.ts";
+import { apiRequest, type Credentials } from "../../support/server/config-server-client.ts";
 import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
 import { addressOfHost } from "./network.ts";
 import { Server } from "./server.ts";
@@ -100,7 +100,7 @@ export async function askAsHost<T>(
   { method, path, body }: { method: string; path: string; body?: unknown },
 ): Promise<T> {
   const agent = new Agent({ localAddress: addressOfHost(index) });
-  const answer = await ask<T>(server, method, path, body, { agent, ...(host && { host }) });
+  const answer = await apiRequest<T>(server, method, path, body, { agent, ...(host && { host }) });
   if (answer.status === 200) return answer.body;
   throw new Error(`${hostName(index)}: ${method} ${path}: ${JSON.stringify(answer.body)}`);
 }

@@ -7,7 +7,7 @@ import { connect } from "node:net";
 import { setTimeout } from "node:timers/promises";
 import { LOCAL_ACCESS_FILE } from "../../../agent/api/operator/operator-api.ts";
 import { SERVER_PORT } from "../../../agent/api/session/session.ts";
-import { ask } from "../../support/server/config-server-client.ts";
+import { apiRequest } from "../../support/server/config-server-client.ts";
 import { cpuMicros } from "../cpu.ts";
 import { addMachine, countersOfCable, type Machine } from "./network.ts";
 
@@ -87,7 +87,7 @@ export class Server {
   async operate<T>(method: string, path: string, body?: unknown, isFresh = false): Promise<T> {
     const operator = this.#read("operator-token").trim();
     const as = isFresh ? { operator } : { operator, agent: this.#agent };
-    const answer = await ask<T>(this, method, path, body, as);
+    const answer = await apiRequest<T>(this, method, path, body, as);
     if (answer.status === 200) return answer.body;
     throw new Error(`${method} ${path}: ${JSON.stringify(answer.body).slice(0, 1_000)}`);
   }

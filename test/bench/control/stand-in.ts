@@ -135,7 +135,7 @@ export class StandIn {
     this.messageAtMs = performance.now();
     const head = Buffer.concat(message.slice(0, HEAD_BYTES), HEAD_BYTES).toString("latin1");
     const type = /^{"type":"([^"]+)"/.exec(head)?.[1] ?? "";
-    if (type === "servers") this.choice.hear(parsed(message));
+    if (type === "servers") this.choice.update(parsed(message));
     if (type === "members") {
       const { to, access } = parsed<MemberChange>(message);
       this.#pool = { list: to, access: access?.tag ?? this.#pool?.access ?? "" };

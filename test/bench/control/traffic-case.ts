@@ -7,7 +7,7 @@ import { setTimeout } from "node:timers/promises";
 import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
 import { parseJoinToken } from "../../../agent/api/session/join-token.ts";
 import { BACKEND, UID } from "../../e2e/support/ports.ts";
-import { PublicPlace } from "../../support/base/public-dir.ts";
+import { PublicDir } from "../../support/base/public-dir.ts";
 import { eventually } from "../../support/hosts/hosts.ts";
 import { startConsulServers } from "./consul-servers.ts";
 import type { Figure } from "./figures.ts";
@@ -36,7 +36,7 @@ export async function traffic(
 ): Promise<Figure[]> {
   const [executable = "", script] = contender.meshctl;
   if (script !== undefined) throw new Error("real agents need an executable: run `npm run build`");
-  const place = new PublicPlace("ironmesh-bench-hosts");
+  const place = new PublicDir("ironmesh-bench-hosts");
   process.on("exit", () => place.remove());
   const programs = {
     ...{ directory: place.directory, runtime: place.runtime },

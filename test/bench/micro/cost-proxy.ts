@@ -13,12 +13,12 @@ import type {
 import { SharedSlots } from "../../../agent/base/slots.ts";
 import { TimerWheel } from "../../../agent/base/timer-wheel.ts";
 import { AccessLog } from "../../../agent/observe/logs/access-log.ts";
-import { DecisionBook } from "../../../agent/observe/logs/denial-log.ts";
+import { DenialLog } from "../../../agent/observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../../../agent/observe/metrics/series.ts";
 import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
 import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { MeshStreams } from "../../../agent/protocol/mesh/mux/pool.ts";
+import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
 import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
@@ -108,8 +108,8 @@ export function planeOf(
       return stream;
     },
   };
-  const streams = new MeshStreams(
-    { alpn: ALPN_HTTP, carrierAlpn: "streams" },
+  const streams = new MuxPool(
+    { alpn: ALPN_HTTP, sessionAlpn: "streams" },
     {
       network,
       timers: { after: () => ({ cancel: () => {} }) },
@@ -131,12 +131,9 @@ export function planeOf(
     buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
     metrics: new SeriesTable(SERIES_TABLE_DEFAULTS, () => {}),
     accessLog: new AccessLog({ mode: "off", bytesMax: 1 << 16 } as never, { write: () => {} }),
-    decisions: new DecisionBook(
-      { nonce: 1, hashSeed: 2 },
-      { wallMs: () => 1_000, log: SILENT_LOG },
-    ),
+    decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
-    tokens: { verify: async () => true, askKeys: () => {} },
+    tokens: { verify: async () => true, requestKeys: () => {} },
     isLocalAddress: () => false,
     userOf: () => undefined,
     useName: () => {},

@@ -11,7 +11,7 @@ import {
   writeFrameHeader,
 } from "../../../agent/protocol/mesh/mux/frame.ts";
 import { serveGateway } from "../../../agent/proxy/gateway/gateway.ts";
-import { compileFor, EDGE, readAll } from "../../support/gateway/gateway-mesh.ts";
+import { compileFor, GATEWAY_WORKLOAD, readAll } from "../../support/gateway/gateway-mesh.ts";
 import { blockOf, frameOf } from "../../support/http/http2-end.ts";
 import { IGNORED, planeOf, TakingStream } from "./cost-proxy.ts";
 
@@ -20,7 +20,7 @@ const STREAMS = 100;
 export const REQUESTS_A_TURN = CONNECTIONS * STREAMS;
 
 const PORT = 8451;
-const RESOURCES = `${EDGE}
+const RESOURCES = `${GATEWAY_WORKLOAD}
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: backend }
@@ -114,7 +114,7 @@ export function edgeTurns(): () => void {
   const clients = Array.from({ length: CONNECTIONS }, () => {
     const client = new End(IGNORED);
     plane.acceptGateway(client.stream, (view) =>
-      serveGateway(plane, view, { place }, client.stream, () => {}),
+      serveGateway(plane, view, { listenAddress: place }, client.stream, () => {}),
     );
     client.stream.receive(PREFACE);
     client.stream.receive(frameOf(FRAME.settings, 0, 0));

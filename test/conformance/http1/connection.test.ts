@@ -2,12 +2,12 @@
 import { describe, expect, test } from "bun:test";
 import { readNaively, valuesOf } from "../../support/http/naive-http1.ts";
 import {
-  type Answer,
-  answerEach,
   expectPassed,
   expectRefused,
   Hop,
   OK,
+  type Responder,
+  respondEach,
   TRAVELS,
   WAYS,
 } from "../../support/http/one-hop.ts";
@@ -19,8 +19,8 @@ const CLOSING = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r
 
 describe("RFC 9112 9.3: persistence", () => {
   test("9.3 HTTP/1.1 lives on, on both hops", () => {
-    const hop = new Hop(answerEach(OK));
-    for (let i = 0; i < 5; i++) hop.say(GET);
+    const hop = new Hop(respondEach(OK));
+    for (let i = 0; i < 5; i++) hop.send(GET);
     expect(hop.client.text).toBe(OK.repeat(5));
     expect(hop.apps).toHaveLength(1);
   });
@@ -29,8 +29,8 @@ describe("RFC 9112 9.3: persistence", () => {
     "9.6 after a request with Connection: %s comes one answer, which says so, and the end",
     (options) => {
       for (const travel of TRAVELS) {
-        const hop = new Hop(answerEach(OK), { travel });
-        hop.say(get(`connection: ${options}\r\n`) + GET);
+        const hop = new Hop(respondEach(OK), { travel });
+        hop.send(get(`connection: ${options}\r\n`) + GET);
         expect(hop.client.text).toBe(CLOSING);
         expect([hop.isOver, hop.wasCut]).toEqual([true, false]);
         // The request behind it is not carried out.
@@ -41,8 +41,8 @@ describe("RFC 9112 9.3: persistence", () => {
   );
 
   test("9.3 no connection with a client of HTTP/1.0 lives on, whatever it says", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say(get("connection: keep-alive\r\n", "1.0"));
+    const hop = new Hop(respondEach(OK));
+    hop.send(get("connection: keep-alive\r\n", "1.0"));
     expect(hop.client.text).toBe(CLOSING);
     expect(hop.isOver).toBe(true);
   });
@@ -52,9 +52,9 @@ describe("RFC 9112 9.3: persistence", () => {
     ["9.3 speaks HTTP/1.0", "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok"],
   ])(
     "an app that %s is asked nothing more there; the client's connection lives on",
-    (_rule, answer) => {
-      const hop = new Hop(answerEach(answer));
-      hop.say(GET).say(GET);
+    (_rule, response) => {
+      const hop = new Hop(respondEach(response));
+      hop.send(GET).send(GET);
       expect(hop.client.text).toBe(OK + OK);
       expect(hop.apps).toHaveLength(2);
       expect(hop.isOver).toBe(false);
@@ -64,8 +64,8 @@ describe("RFC 9112 9.3: persistence", () => {
   test("9.3 a request that is answered before its body was read costs its connection, so that the body is no request", () => {
     for (const way of WAYS) {
       const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? OK : undefined), { way });
-      hop.say("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n");
-      hop.say(GET);
+      hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n");
+      hop.send(GET);
       expect(hop.client.text).toBe(CLOSING);
       expect(hop.isOver).toBe(true);
       expect(hop.seen).not.toContain("GET");
@@ -75,10 +75,10 @@ describe("RFC 9112 9.3: persistence", () => {
   });
 
   test("9.3 a request that the agent answers itself before its body came closes too", () => {
-    const hop = new Hop(answerEach(OK));
+    const hop = new Hop(respondEach(OK));
     hop.mesh.swapClient({ services: [] });
     hop.mesh.swapClient({ outboundPolicy: "registry_only", services: [] });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n").say(GET);
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n").send(GET);
     expect(hop.statuses).toHaveLength(1);
     expect(hop.client.text).toContain("connection: close\r\n");
     expect(hop.isOver).toBe(true);
@@ -87,9 +87,9 @@ describe("RFC 9112 9.3: persistence", () => {
 
 describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
   /** Answers once on its first connection, and resets it at the next request; answers on others. */
-  const forgetful: Answer = (end, nth) => {
-    const asked = end.text.split("HTTP/1.1\r\n").length - 1;
-    if (nth > 0 || asked < 2) return OK;
+  const resetsOnReuse: Responder = (end, nth) => {
+    const forwarded = end.text.split("HTTP/1.1\r\n").length - 1;
+    if (nth > 0 || forwarded < 2) return OK;
     end.stream?.reset();
     return undefined;
   };
@@ -98,8 +98,8 @@ describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
     "%s goes out again, once, on a new one",
     (method) => {
       for (const way of WAYS) {
-        const hop = new Hop(forgetful, { way });
-        hop.say(GET).say(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
+        const hop = new Hop(resetsOnReuse, { way });
+        hop.send(GET).send(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
         expect(hop.statuses).toEqual([200, 200]);
         expect(hop.apps.map((end) => end.text.includes("/again"))).toEqual([true, true]);
         hop.expectNothingLeft();
@@ -109,8 +109,8 @@ describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
 
   test.each(["POST", "PATCH", "X-ANY"])("%s does not: it may have been carried out", (method) => {
     for (const way of WAYS) {
-      const hop = new Hop(forgetful, { way });
-      hop.say(GET).say(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
+      const hop = new Hop(resetsOnReuse, { way });
+      hop.send(GET).send(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
       expect(hop.statuses).toEqual([200, 503]);
       expect(hop.apps).toHaveLength(1);
       hop.expectNothingLeft();
@@ -123,13 +123,13 @@ describe("RFC 9112 9.3.2: pipelining", () => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(undefined, { way, travel });
-        hop.say(
+        hop.send(
           ["/1", "/2", "/3"].map((path) => `GET ${path} HTTP/1.1\r\nhost: a\r\n\r\n`).join(""),
         );
         for (const nth of ["1", "2", "3"]) {
-          const asked = hop.apps.findIndex((end) => end.text.includes(`GET /${nth} `));
-          expect({ nth, asked: asked >= 0 }).toEqual({ nth, asked: true });
-          hop.answer(`HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n${nth}`, asked);
+          const forwarded = hop.apps.findIndex((end) => end.text.includes(`GET /${nth} `));
+          expect({ nth, asked: forwarded >= 0 }).toEqual({ nth, asked: true });
+          hop.respond(`HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n${nth}`, forwarded);
         }
         expect(hop.client.text.replace(/HTTP.*?\r\n\r\n/gs, "")).toBe("123");
         hop.expectNothingLeft();
@@ -138,8 +138,8 @@ describe("RFC 9112 9.3.2: pipelining", () => {
   });
 
   test("a bad request behind good ones is refused after they are answered", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say(`${GET}${GET}GET / HTTP/1.1\r\n\r\n`);
+    const hop = new Hop(respondEach(OK));
+    hop.send(`${GET}${GET}GET / HTTP/1.1\r\n\r\n`);
     expect(hop.statuses).toEqual([200, 200, 400]);
     expect(hop.isOver).toBe(true);
   });
@@ -165,7 +165,7 @@ describe("RFC 9112 9.3.2: pipelining", () => {
 describe("RFC 9112 9.6 and 9.8: half-close", () => {
   test("a client that ends its direction after whole requests gets all its answers, then the end", () => {
     for (const way of WAYS) {
-      const hop = new Hop(answerEach(OK), { way });
+      const hop = new Hop(respondEach(OK), { way });
       hop.client.send(GET + GET);
       hop.client.end();
       hop.pass();
@@ -176,7 +176,7 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
   });
 
   test("a client that ends in the middle of a head is not answered", () => {
-    const hop = new Hop(answerEach(OK));
+    const hop = new Hop(respondEach(OK));
     hop.client.send("GET / HTT");
     hop.client.end();
     hop.pass();
@@ -191,7 +191,7 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
       end.end();
       return undefined;
     });
-    hop.say(GET).say(GET);
+    hop.send(GET).send(GET);
     expect(hop.statuses).toEqual([200, 200]);
     expect(hop.apps).toHaveLength(2);
     hop.expectNothingLeft();
@@ -206,8 +206,8 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
       end.end();
       return undefined;
     });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 100000\r\n\r\n");
-    hop.say("x".repeat(50_000));
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 100000\r\n\r\n");
+    hop.send("x".repeat(50_000));
     expect(hop.client.text).toEndWith("\r\n\r\nbig");
     expect(hop.wasCut).toBe(false);
     hop.expectNothingLeft();
@@ -251,21 +251,21 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
       "X-Kept: 1",
     ];
     const hop = new Hop(
-      answerEach(`HTTP/1.1 200 OK\r\n${fields.join("\r\n")}\r\ncontent-length: 0\r\n\r\n`),
+      respondEach(`HTTP/1.1 200 OK\r\n${fields.join("\r\n")}\r\ncontent-length: 0\r\n\r\n`),
     );
-    hop.say(GET);
+    hop.send(GET);
     expect(hop.client.text).toBe("HTTP/1.1 200 OK\r\nX-Kept: 1\r\ncontent-length: 0\r\n\r\n");
   });
 
   test("of a 1xx stay on it too", () => {
     for (const travel of TRAVELS) {
       const hop = new Hop(
-        answerEach(
+        respondEach(
           `HTTP/1.0 103 Hints\r\nconnection: x-one\r\nx-one: 1\r\nlink: </a>\r\n\r\n${OK}`,
         ),
         { travel },
       );
-      hop.say(GET);
+      hop.send(GET);
       expect(hop.client.text).toBe(`HTTP/1.1 103 Hints\r\nlink: </a>\r\n\r\n${OK}`);
     }
   });
@@ -293,10 +293,10 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
       serverName: "8080.server.server.default.ironmesh",
       alpn: "ironmesh/1+http/1.1",
     };
-    const hop = new Hop(answerEach(OK), { way: "inbound" });
+    const hop = new Hop(respondEach(OK), { way: "inbound" });
     const caller = hop.dial();
     caller.attach(hop.mesh.server.arrive(caller, { address: "10.0.0.1", mesh }));
-    hop.say(
+    hop.send(
       get("connection: x-forwarded-client-cert\r\nx-forwarded-client-cert: URI=spiffe://evil\r\n"),
       caller,
     );
@@ -312,14 +312,14 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
   });
 
   test("7.4 TE: trailers goes on, named in Connection; codings in TE do not", () => {
-    const asked = (te: string) =>
+    const forwarded = (te: string) =>
       readNaively(expectPassed(get(`te: ${te}\r\nconnection: te\r\n`)), "request");
-    const trailers = asked("trailers");
+    const trailers = forwarded("trailers");
     expect(trailers && [valuesOf(trailers, "te"), valuesOf(trailers, "connection")]).toEqual([
       ["trailers"],
       ["te"],
     ]);
-    const gzip = asked("trailers, gzip;q=0.5");
+    const gzip = forwarded("trailers, gzip;q=0.5");
     expect(gzip && [valuesOf(gzip, "te"), valuesOf(gzip, "connection")]).toEqual([[], []]);
   });
 });

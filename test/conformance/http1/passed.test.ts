@@ -6,7 +6,7 @@ import {
   readNaively,
   valuesOf,
 } from "../../support/http/naive-http1.ts";
-import { answerEach, expectPassed, Hop, OK, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
+import { expectPassed, Hop, OK, respondEach, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (target: string): string => `GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`;
@@ -20,10 +20,10 @@ function seenOf(text: string, way: (typeof WAYS)[number] = "outbound") {
 }
 
 /** What the client gets for GET, as text. */
-function gotOf(answer: string, request = GET): string {
+function gotOf(response: string, request = GET): string {
   const texts = TRAVELS.map((travel) => {
-    const hop = new Hop(answerEach(answer), { travel });
-    hop.say(request);
+    const hop = new Hop(respondEach(response), { travel });
+    hop.send(request);
     hop.expectNothingLeft();
     return hop.client.text;
   });
@@ -56,8 +56,8 @@ describe("RFC 9112 2 and 3: requests", () => {
     ["POST / HTTP/1.0\r\nContent-Length: 2\r\n\r\nhi", "a form"],
   ])("2.3, 3.2 %j (%s) has no Host and gets none: it leaves as HTTP/1.0", (text) => {
     for (const way of [...WAYS, "mesh"] as const) {
-      const hop = new Hop(answerEach(OK), { way });
-      hop.say(text);
+      const hop = new Hop(respondEach(OK), { way });
+      hop.send(text);
       const seen = readNaively(hop.seen, "request");
       expect([seen?.line.join(" "), valuesOf(seen as NaiveMessage, "host")]).toEqual([
         text.split("\r\n")[0],
@@ -69,7 +69,7 @@ describe("RFC 9112 2 and 3: requests", () => {
         true,
       ]);
       // An app may close behind HTTP/1.0 without having said so.
-      hop.say(GET, hop.dial());
+      hop.send(GET, hop.dial());
       expect(hop.apps).toHaveLength(2);
       hop.expectNothingLeft();
     }
@@ -78,16 +78,16 @@ describe("RFC 9112 2 and 3: requests", () => {
   test("RFC 1945 5: a GET without version, F5's default check, is answered by content alone, and by nothing if there is none", () => {
     const chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
     for (const way of [...WAYS, "mesh"] as const)
-      for (const [answer, got] of [
+      for (const [response, got] of [
         [OK, "ok"],
         [chunked, "ok"],
         ["HTTP/1.0 404 No\r\n\r\nnot here", "not here"],
         ["nonsense\r\n\r\n", ""],
       ] as const) {
         if (way === "mesh" && got === "") continue; // the called agent's word is an answer to the caller's
-        const hop = new Hop(answerEach(answer), { way, travel: "pieces" });
-        hop.say("GET /a/../b\r\n\r\n");
-        if (answer.startsWith("HTTP/1.0")) hop.apps[0]?.stream?.endWrite();
+        const hop = new Hop(respondEach(response), { way, travel: "pieces" });
+        hop.send("GET /a/../b\r\n\r\n");
+        if (response.startsWith("HTTP/1.0")) hop.apps[0]?.stream?.endWrite();
         hop.pass(2_000);
         expect([hop.seen.split("\r\n")[0], hop.client.text]).toEqual(["GET /b HTTP/1.0", got]);
         expect(hop.isOver).toBe(true);
@@ -166,9 +166,9 @@ describe("RFC 9112 4 and 5: responses and fields", () => {
   });
 
   test("5.3 (9110) fields of one name keep their order", () => {
-    const answer =
+    const response =
       "HTTP/1.1 200 OK\r\nset-cookie: a\r\nx: 1\r\nset-cookie: b\r\ncontent-length: 0\r\n\r\n";
-    expect(gotOf(answer)).toBe(answer);
+    expect(gotOf(response)).toBe(response);
   });
 });
 
@@ -180,7 +180,7 @@ describe("RFC 9112 6: bodies", () => {
           way,
           travel,
         });
-        hop.say(
+        hop.send(
           "POST /one HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabcPOST /two HTTP/1.1\r\nhost: a\r\nContent-Length: 03\r\n\r\nabc",
         );
         expect(hop.statuses).toEqual([200, 200]);
@@ -191,8 +191,8 @@ describe("RFC 9112 6: bodies", () => {
   });
 
   test("6.3 a request without a length has no body, whatever its method", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3));
+    const hop = new Hop(respondEach(OK));
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3));
     expect(hop.statuses).toEqual([200, 200, 200]);
   });
 
@@ -211,8 +211,8 @@ describe("RFC 9112 6: bodies", () => {
     ],
   ])(
     "6.3 an answer delimited by %s passes as it is, and the connection lives on",
-    (_kind, answer) => {
-      expect(gotOf(answer, GET + GET)).toBe(answer + answer);
+    (_kind, response) => {
+      expect(gotOf(response, GET + GET)).toBe(response + response);
     },
   );
 
@@ -221,16 +221,16 @@ describe("RFC 9112 6: bodies", () => {
     ["a coding", "transfer-encoding: chunked\r\n"],
     ["neither", ""],
   ])("6.3 an answer to HEAD ends with its head, with %s", (_kind, field) => {
-    const answer = `HTTP/1.1 200 OK\r\n${field}x: 1\r\n\r\n`;
+    const response = `HTTP/1.1 200 OK\r\n${field}x: 1\r\n\r\n`;
     const request = "HEAD / HTTP/1.1\r\nhost: a\r\n\r\n";
-    expect(gotOf(answer, request + request)).toBe(answer + answer);
+    expect(gotOf(response, request + request)).toBe(response + response);
   });
 
   test("6.3 an answer without a length runs until the app ends, and so does the client's connection", () => {
     for (const travel of TRAVELS) {
-      const hop = new Hop(answerEach("HTTP/1.1 200 OK\r\n\r\nall "), { travel });
-      hop.say(GET);
-      hop.answer("there is");
+      const hop = new Hop(respondEach("HTTP/1.1 200 OK\r\n\r\nall "), { travel });
+      hop.send(GET);
+      hop.respond("there is");
       hop.apps[0]?.end();
       hop.pass();
       expect(hop.client.text).toBe("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nall there is");
@@ -240,8 +240,8 @@ describe("RFC 9112 6: bodies", () => {
   });
 
   test("6.3 of such an answer a reset is no end: the client's connection is cut", () => {
-    const hop = new Hop(answerEach("HTTP/1.1 200 OK\r\n\r\nall "));
-    hop.say(GET);
+    const hop = new Hop(respondEach("HTTP/1.1 200 OK\r\n\r\nall "));
+    hop.send(GET);
     hop.apps[0]?.stream?.reset();
     hop.pass();
     expect(hop.wasCut).toBe(true);
@@ -264,13 +264,13 @@ describe("RFC 9112 7: chunks", () => {
     ],
     ["trailers", "2\r\nok\r\n0\r\nX-Sum: 1\r\nx-sum:\t2 \r\n\r\n"],
   ])("7.1 %s pass byte by byte the same, both ways", (_kind, body) => {
-    const answer = `HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${body}`;
+    const response = `HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${body}`;
     for (const travel of TRAVELS.filter((one) => one !== "bytes" || body.length < 5_000)) {
-      const hop = new Hop((end) => (end.text.endsWith(`\r\n\r\n${body}`) ? answer : undefined), {
+      const hop = new Hop((end) => (end.text.endsWith(`\r\n\r\n${body}`) ? response : undefined), {
         travel,
       });
-      hop.say(CHUNKED + body);
-      expect(hop.client.text).toBe(answer);
+      hop.send(CHUNKED + body);
+      expect(hop.client.text).toBe(response);
       expect(hop.isOver).toBe(false);
       hop.expectNothingLeft();
     }
@@ -278,10 +278,10 @@ describe("RFC 9112 7: chunks", () => {
 
   test("6.1 a client of HTTP/1.0 gets the content of chunks without their framing, and then the end", () => {
     for (const travel of TRAVELS) {
-      const answer =
+      const response =
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n6;x=y\r\nhello,\r\n6\r\n world\r\n0\r\nx-sum: 1\r\n\r\n";
-      const hop = new Hop(answerEach(answer), { travel });
-      hop.say("GET / HTTP/1.0\r\nhost: a\r\nconnection: keep-alive\r\n\r\n");
+      const hop = new Hop(respondEach(response), { travel });
+      hop.send("GET / HTTP/1.0\r\nhost: a\r\nconnection: keep-alive\r\n\r\n");
       expect(hop.client.text).toBe("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nhello, world");
       expect([hop.isOver, hop.wasCut]).toEqual([true, false]);
     }
@@ -289,7 +289,7 @@ describe("RFC 9112 7: chunks", () => {
 
   test("7.1 a chunk size that fits no 32 bits is counted exactly", () => {
     const hop = new Hop(() => undefined);
-    hop.say(`${CHUNKED}100000003\r\nabc\r\n0\r\n\r\n`);
+    hop.send(`${CHUNKED}100000003\r\nabc\r\n0\r\n\r\n`);
     // 4 GiB are to come: what looks like the end is data.
     expect(hop.isOver).toBe(false);
     expect(dechunkNaively(hop.seen.split("\r\n\r\n").slice(1).join("\r\n\r\n"))).toBeUndefined();

@@ -27,7 +27,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(() => undefined, { way, travel });
-        hop.say(text + SMUGGLED).pass(8_000);
+        hop.send(text + SMUGGLED).pass(8_000);
         expect({ way, travel, statuses: hop.statuses }).toEqual({
           way,
           travel,
@@ -49,8 +49,8 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
     const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? early : undefined), {
       accessLog: "on",
     });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
-    hop.say("x\r\n");
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
+    hop.send("x\r\n");
     expect(hop.client.text).toEndWith("\r\n\r\nbegun");
     expect(hop.wasCut).toBe(true);
     expect(hop.mesh.client.records().map((record) => record["response_flags"])).toEqual(["DPE"]);
@@ -59,8 +59,8 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
 
   test("8 a request that is refused in its body is recorded once", () => {
     const hop = new Hop(() => undefined, { accessLog: "on" });
-    hop.say("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
-    hop.say("x\r\n");
+    hop.send("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
+    hop.send("x\r\n");
     expect(hop.statuses).toEqual([400]);
     const records = hop.mesh.client.records();
     expect(records.map((record) => [record["response_code"], record["response_flags"]])).toEqual([
@@ -75,7 +75,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
       "transfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n",
     ]) {
       const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? undefined : undefined));
-      hop.say(`POST / HTTP/1.1\r\nhost: a\r\n${body}`);
+      hop.send(`POST / HTTP/1.1\r\nhost: a\r\n${body}`);
       hop.client.end();
       hop.pass();
       expect(hop.isOver).toBe(true);

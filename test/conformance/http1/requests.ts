@@ -1,7 +1,7 @@
 // Requests that RFC 9112 (sections 2 to 7) makes invalid or this proxy refuses beyond it (docs/decisions/0023), one line each: the
 // section and what is wrong, the status, the bytes.
 
-export type Refused = readonly [rule: string, status: number, text: string];
+export type InvalidRequest = readonly [rule: string, status: number, text: string];
 
 const head = (fields: string, line = "GET / HTTP/1.1"): string =>
   `${line}\r\nHost: a\r\n${fields}\r\n`;
@@ -10,7 +10,7 @@ const chunked = (body: string): string => post("Transfer-Encoding: chunked\r\n",
 const host = (value: string): string => `GET / HTTP/1.1\r\nHost:${value}\r\n\r\n`;
 const target = (text: string, method = "GET"): string => head("", `${method} ${text} HTTP/1.1`);
 
-export const MESSAGE: readonly Refused[] = [
+export const MESSAGE: readonly InvalidRequest[] = [
   ["2.2 a bare LF ends the request line", 400, "GET / HTTP/1.1\nHost: a\r\n\r\n"],
   ["2.2 a bare LF ends a field line", 400, head("X: 1\nY: 2\r\n")],
   ["2.2 a bare LF is the empty line", 400, "GET / HTTP/1.1\r\nHost: a\r\n\n"],
@@ -39,7 +39,7 @@ export const MESSAGE: readonly Refused[] = [
   ["2.3 version 0.9", 505, head("", "GET / HTTP/0.9")],
 ];
 
-export const REQUEST_LINE: readonly Refused[] = [
+export const REQUEST_LINE: readonly InvalidRequest[] = [
   ["3 no version, and not GET", 400, "POST /\r\n"],
   ["3 two spaces before the target", 400, head("", "GET  / HTTP/1.1")],
   ["3 two spaces before the version", 400, head("", "GET /  HTTP/1.1")],
@@ -85,7 +85,7 @@ export const REQUEST_LINE: readonly Refused[] = [
   ["3.2.4 more than an asterisk", 400, target("*a", "OPTIONS")],
 ];
 
-export const HOST: readonly Refused[] = [
+export const HOST: readonly InvalidRequest[] = [
   ["3.2 no Host", 400, "GET / HTTP/1.1\r\n\r\n"],
   ["3.2 two Hosts", 400, head("Host: b\r\n")],
   ["3.2 two equal Hosts", 400, head("host: a\r\n")],
@@ -113,7 +113,7 @@ export const HOST: readonly Refused[] = [
   ["3.2 an octet beyond ASCII", 400, host(" \xe4")],
 ];
 
-export const FIELDS: readonly Refused[] = [
+export const FIELDS: readonly InvalidRequest[] = [
   ["5.1 a blank before the colon", 400, head("X : 1\r\n")],
   ["5.1 HTAB before the colon", 400, head("X\t: 1\r\n")],
   ["5.1 a blank before the colon of Content-Length", 400, post("Content-Length : 3\r\n", "abc")],
@@ -146,7 +146,7 @@ export const FIELDS: readonly Refused[] = [
   ["5.5 (9110) a control byte at the end of a value", 400, head("X: a\x00\r\n")],
 ];
 
-export const FRAMING: readonly Refused[] = [
+export const FRAMING: readonly InvalidRequest[] = [
   [
     "6.1 Transfer-Encoding and Content-Length",
     400,
@@ -238,7 +238,7 @@ export const FRAMING: readonly Refused[] = [
 ];
 
 /** Of these the head is fine, so that the app may have seen it: what matters is that the body goes no further than its flaw. */
-export const CHUNKS: readonly Refused[] = [
+export const CHUNKS: readonly InvalidRequest[] = [
   ["7.1 a size that is no number", 400, chunked("x\r\n")],
   ["7.1 an empty size", 400, chunked("\r\nabc\r\n0\r\n\r\n")],
   ["7.1 a signed size", 400, chunked("+3\r\nabc\r\n0\r\n\r\n")],

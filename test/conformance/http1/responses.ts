@@ -1,12 +1,12 @@
 // Answers of an app or upstream that RFC 9112 makes invalid, one line each: the section and what is wrong, the bytes.
 
-export type Distrusted = readonly [rule: string, text: string];
+export type InvalidResponse = readonly [rule: string, text: string];
 
 const head = (fields: string, line = "HTTP/1.1 200 OK"): string => `${line}\r\n${fields}\r\n`;
 const chunked = (body: string): string => head("Transfer-Encoding: chunked\r\n") + body;
 
 /** Nothing of these may reach the client. */
-export const HEADS: readonly Distrusted[] = [
+export const HEADS: readonly InvalidResponse[] = [
   ["2.2 a bare LF ends the status line", "HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n"],
   ["2.2 a bare LF ends a field line", head("X: 1\nContent-Length: 0\r\n")],
   ["2.2 a bare CR ends a field line", head("X: 1\rContent-Length: 0\r\n")],
@@ -83,7 +83,7 @@ export const HEADS: readonly Distrusted[] = [
 ];
 
 /** Here the head may be out before the flaw is seen: then the client's connection is cut. */
-export const CHUNKS: readonly Distrusted[] = [
+export const CHUNKS: readonly InvalidResponse[] = [
   ["7.1 a size that is no number", chunked("x\r\n")],
   ["7.1 a signed size", chunked("+3\r\nabc\r\n0\r\n\r\n")],
   ["7.1 a blank behind the size", chunked("3 \r\nabc\r\n0\r\n\r\n")],
@@ -100,7 +100,7 @@ export const CHUNKS: readonly Distrusted[] = [
 ];
 
 /** Cut short by the app, which then ends its direction. */
-export const INCOMPLETE: readonly Distrusted[] = [
+export const INCOMPLETE: readonly InvalidResponse[] = [
   ["6.3 fewer octets than Content-Length says", `${head("Content-Length: 10\r\n")}abc`],
   ["8 chunks without the last one", chunked("3\r\nabc\r\n")],
   ["8 a last chunk without the empty line", chunked("3\r\nabc\r\n0\r\n")],

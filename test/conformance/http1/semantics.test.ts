@@ -4,11 +4,11 @@ import { describe, expect, test } from "bun:test";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
 import {
-  answerEach,
   expectDistrusted,
   expectRefused,
   Hop,
   OK,
+  respondEach,
   TRAVELS,
   WAYS,
 } from "../../support/http/one-hop.ts";
@@ -24,10 +24,10 @@ describe("RFC 9110 15.2: interim responses", () => {
     (line) => {
       for (const way of WAYS) {
         for (const travel of TRAVELS) {
-          const answer = `HTTP/1.1 ${line}\r\nlink: </a>\r\n\r\n`.repeat(2) + OK;
-          const hop = new Hop(answerEach(answer), { way, travel });
-          hop.say(GET + GET);
-          expect(hop.client.text).toBe(answer + answer);
+          const response = `HTTP/1.1 ${line}\r\nlink: </a>\r\n\r\n`.repeat(2) + OK;
+          const hop = new Hop(respondEach(response), { way, travel });
+          hop.send(GET + GET);
+          expect(hop.client.text).toBe(response + response);
           hop.expectNothingLeft();
         }
       }
@@ -35,8 +35,8 @@ describe("RFC 9110 15.2: interim responses", () => {
   );
 
   test("a client of HTTP/1.0 gets none", () => {
-    const hop = new Hop(answerEach(`${CONTINUE}HTTP/1.1 103 Hints\r\n\r\n${OK}`));
-    hop.say("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
+    const hop = new Hop(respondEach(`${CONTINUE}HTTP/1.1 103 Hints\r\n\r\n${OK}`));
+    hop.send("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
     expect(hop.statuses).toEqual([200]);
   });
 
@@ -46,7 +46,7 @@ describe("RFC 9110 15.2: interim responses", () => {
       end.end();
       return undefined;
     });
-    hop.say(GET);
+    hop.send(GET);
     expect(hop.statuses).toEqual([103, 503]);
     hop.expectNothingLeft();
   });
@@ -58,10 +58,10 @@ describe("RFC 9110 15.2: interim responses", () => {
   test.each(WAYS)(
     "as many as one request may get, and the next one may get them anew (%s)",
     (way) => {
-      const hop = new Hop(answerEach(INTERIM.repeat(INTERIM_MAX) + OK), { way });
-      for (let asked = 1; asked < 3; asked++) {
-        hop.say(GET);
-        expect(hop.statuses).toHaveLength((INTERIM_MAX + 1) * asked);
+      const hop = new Hop(respondEach(INTERIM.repeat(INTERIM_MAX) + OK), { way });
+      for (let requests = 1; requests < 3; requests++) {
+        hop.send(GET);
+        expect(hop.statuses).toHaveLength((INTERIM_MAX + 1) * requests);
         expect(hop.client.text).toEndWith(OK);
       }
       expect(hop.apps).toHaveLength(1);
@@ -75,14 +75,14 @@ describe("RFC 9110 15.2: interim responses", () => {
         [INTERIM.repeat(INTERIM_MAX + 1), INTERIM_MAX],
         [long(50_000).repeat(3), Math.floor(INTERIM_BYTES_MAX / 50_100)],
       ] as const) {
-        const hop = new Hop((end, nth) => answerEach(nth === 0 ? text + OK : OK)(end, nth), {
+        const hop = new Hop((end, nth) => respondEach(nth === 0 ? text + OK : OK)(end, nth), {
           way,
           travel,
         });
-        hop.say(GET);
+        hop.send(GET);
         expect(hop.statuses).toEqual([...new Array(passed).fill(102), 502]);
         expect(hop.apps[0]?.closed !== undefined || hop.apps[0]?.hasEnded).toBe(true);
-        hop.say(GET, hop.dial());
+        hop.send(GET, hop.dial());
         expect(hop.apps).toHaveLength(2);
         hop.expectNothingLeft();
       }
@@ -90,8 +90,8 @@ describe("RFC 9110 15.2: interim responses", () => {
   });
 
   test("without end, to a client of HTTP/1.0, which gets none of them: 502", () => {
-    const hop = new Hop(answerEach(INTERIM.repeat(INTERIM_MAX + 1)));
-    hop.say("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
+    const hop = new Hop(respondEach(INTERIM.repeat(INTERIM_MAX + 1)));
+    hop.send("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
     expect(hop.statuses).toEqual([502]);
   });
 });
@@ -100,12 +100,12 @@ describe("RFC 9110 10.1.1: Expect", () => {
   test("100-continue goes to the app, its 100 to the client, then the body, then the answer", () => {
     for (const way of WAYS) {
       const hop = new Hop((end) => (end.text.endsWith("\r\n\r\nbody") ? OK : undefined), { way });
-      hop.say(PUT);
+      hop.send(PUT);
       expect(hop.seen).toContain("expect: 100-continue\r\n");
       expect(hop.client.text).toBe("");
-      hop.answer(CONTINUE);
+      hop.respond(CONTINUE);
       expect(hop.client.take()).toBe(CONTINUE);
-      hop.say("body");
+      hop.send("body");
       expect(hop.client.text).toBe(OK);
       hop.expectNothingLeft();
     }
@@ -115,7 +115,7 @@ describe("RFC 9110 10.1.1: Expect", () => {
     const hop = new Hop((end) =>
       end.text.endsWith("\r\n\r\n") ? "HTTP/1.1 417 No\r\ncontent-length: 0\r\n\r\n" : undefined,
     );
-    hop.say(PUT).say(GET);
+    hop.send(PUT).send(GET);
     expect(hop.client.text).toBe(
       "HTTP/1.1 417 No\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
     );
@@ -125,25 +125,25 @@ describe("RFC 9110 10.1.1: Expect", () => {
 
   test("a client that does not wait for 100 may send its body at once", () => {
     const hop = new Hop((end) => (end.text.endsWith("\r\n\r\nbody") ? CONTINUE + OK : undefined));
-    hop.say(`${PUT}body`);
+    hop.send(`${PUT}body`);
     expect(hop.client.text).toBe(CONTINUE + OK);
   });
 
   test("of HTTP/1.0 the expectation is ignored, and does not go on", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say("PUT / HTTP/1.0\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\nbody");
+    const hop = new Hop(respondEach(OK));
+    hop.send("PUT / HTTP/1.0\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\nbody");
     expect(hop.statuses).toEqual([200]);
     expect(hop.seen).not.toContain("expect");
   });
 
   test("another expectation is the app's to judge", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say("GET / HTTP/1.1\r\nhost: a\r\nexpect: more\r\n\r\n");
+    const hop = new Hop(respondEach(OK));
+    hop.send("GET / HTTP/1.1\r\nhost: a\r\nexpect: more\r\n\r\n");
     expect(hop.seen).toContain("expect: more\r\n");
   });
 });
 
-const asking = (upgrade: string, connection = "upgrade"): string =>
+const upgradeRequest = (upgrade: string, connection = "upgrade"): string =>
   `GET / HTTP/1.1\r\nhost: a\r\nconnection: ${connection}\r\nupgrade: ${upgrade}\r\n\r\n`;
 const switching = (upgrade: string): string =>
   `HTTP/1.1 101 Switching Protocols\r\nupgrade: ${upgrade}\r\nconnection: upgrade\r\n\r\n`;
@@ -157,10 +157,10 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
           (end) => (end.text.endsWith("\r\n\r\n") ? `${switching("websocket")}hi` : undefined),
           { way },
         );
-        hop.say(asking(offer));
+        hop.send(upgradeRequest(offer));
         expect(hop.client.take()).toBe(`${switching("websocket")}hi`);
         // No HTTP any more: these bytes are whatever the two agreed on.
-        hop.say("\0\r\n\xff");
+        hop.send("\0\r\n\xff");
         expect(hop.seen).toEndWith("\0\r\n\xff");
         hop.expectNothingLeft();
       }
@@ -171,9 +171,9 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
     "Upgrade: %s is kept from the app: behind it requests would pass that no policy has seen",
     (offer) => {
       for (const way of WAYS) {
-        const hop = new Hop(answerEach(OK), { way });
-        hop.say(
-          asking(offer, "upgrade, http2-settings").replace(
+        const hop = new Hop(respondEach(OK), { way });
+        hop.send(
+          upgradeRequest(offer, "upgrade, http2-settings").replace(
             "upgrade: ",
             "http2-settings: AAMAAABkAAQAoAAAAAIAAAAA\r\nupgrade: ",
           ),
@@ -186,15 +186,15 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
   );
 
   test("without Connection: upgrade the offer stays on its hop", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say("GET / HTTP/1.1\r\nhost: a\r\nupgrade: websocket\r\n\r\n");
+    const hop = new Hop(respondEach(OK));
+    hop.send("GET / HTTP/1.1\r\nhost: a\r\nupgrade: websocket\r\n\r\n");
     expect(hop.seen).not.toContain("upgrade");
   });
 
   test.each(["x", "websocket, x", "h2c", ""])(
     "a 101 that chooses %p, which was not offered, is a 502",
     (chosen) => {
-      expectDistrusted(switching(chosen), asking("websocket"));
+      expectDistrusted(switching(chosen), upgradeRequest("websocket"));
     },
   );
 
@@ -202,7 +202,7 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
     const hop = new Hop((end) =>
       end.text.endsWith("\r\n\r\n") ? switching("websocket") : undefined,
     );
-    hop.say(
+    hop.send(
       "POST / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\ncontent-length: 4\r\n\r\n",
     );
     expect(hop.statuses).toEqual([502]);
@@ -210,18 +210,18 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
   });
 
   test("a request behind an offer that was declined is a request like any other", () => {
-    const hop = new Hop(answerEach(OK));
-    hop.say(asking("websocket") + GET);
+    const hop = new Hop(respondEach(OK));
+    hop.send(upgradeRequest("websocket") + GET);
     expect(hop.client.text).toBe(OK + OK);
     hop.expectNothingLeft();
   });
 
   test.each([" ", ",", "a b", "a;b"])("Upgrade: %p is no list of protocols", (value) => {
-    expectRefused(asking(value), 400);
+    expectRefused(upgradeRequest(value), 400);
   });
 
   test("two fields Upgrade are refused", () => {
-    expectRefused(asking("a").replace("upgrade: a", "upgrade: a\r\nupgrade: b"), 400);
+    expectRefused(upgradeRequest("a").replace("upgrade: a", "upgrade: a\r\nupgrade: b"), 400);
   });
 });
 
@@ -255,18 +255,18 @@ describe("the target is normalised before policy looks at it, and forwarded as i
     ["/a/b/..", "/a/"],
     ["/admin;x", "/admin;x"],
     ["/ADMIN", "/ADMIN"],
-  ])("%s is %s", (target, meant) => {
+  ])("%s is %s", (target, normalized) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
-        const hop = new Hop(answerEach(OK), { way, travel });
-        hop.say(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
-        expect(hop.seen).toStartWith(`GET ${meant} HTTP/1.1\r\n`);
+        const hop = new Hop(respondEach(OK), { way, travel });
+        hop.send(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
+        expect(hop.seen).toStartWith(`GET ${normalized} HTTP/1.1\r\n`);
       }
     }
-    const guarded = new Hop(answerEach(OK), { way: "inbound" });
+    const guarded = new Hop(respondEach(OK), { way: "inbound" });
     guarded.mesh.swapServer({ workloads: [serverWorkload({ authorization })] });
-    guarded.say(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
-    const isDenied = meant.split("?")[0] === "/admin";
+    guarded.send(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
+    const isDenied = normalized.split("?")[0] === "/admin";
     expect(guarded.statuses).toEqual([isDenied ? 403 : 200]);
     expect(guarded.seen === "").toBe(isDenied);
   });

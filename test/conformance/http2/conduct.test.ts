@@ -3,7 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { answered, ClientHop, ServerHop } from "../../support/http/http2-hop.ts";
+import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
 
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -12,15 +12,15 @@ const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 function watched(end: Http2End, kind: number): string[] {
   const frames: string[] = [];
   const before = end.onData.bind(end);
-  let held: number[] = [];
+  let buffered: number[] = [];
   end.onData = (stream, bytes, start, until) => {
-    held.push(...bytes.subarray(start, until));
+    buffered.push(...bytes.subarray(start, until));
     for (;;) {
-      const length = ((held[0] ?? 0) << 16) | ((held[1] ?? 0) << 8) | (held[2] ?? 0);
-      if (held.length < 9 || held.length < 9 + length) break;
-      const payload = Uint8Array.from(held.slice(9, 9 + length)).toHex();
-      if (held[3] === kind) frames.push(`${held[4]} ${held[8]} ${payload}`.trim());
-      held = held.slice(9 + length);
+      const length = ((buffered[0] ?? 0) << 16) | ((buffered[1] ?? 0) << 8) | (buffered[2] ?? 0);
+      if (buffered.length < 9 || buffered.length < 9 + length) break;
+      const payload = Uint8Array.from(buffered.slice(9, 9 + length)).toHex();
+      if (buffered[3] === kind) frames.push(`${buffered[4]} ${buffered[8]} ${payload}`.trim());
+      buffered = buffered.slice(9 + length);
     }
     before(stream, bytes, start, until);
   };
@@ -55,7 +55,7 @@ describe("acknowledgements", () => {
     client.frame(FRAME.settings, FLAG.ack, 0);
     hop.pass();
     expect(client.take()).toEqual(["SETTINGS ACK", "PONG", "SETTINGS ACK"]);
-    const app = new ClientHop().ask();
+    const app = new ClientHop().request();
     app.app().setting(SETTING.headerTableSize, 100);
     app.app().frame(FRAME.settings, FLAG.ack, 0);
     app.pass();
@@ -63,7 +63,7 @@ describe("acknowledgements", () => {
   });
 
   test("6.5.3 the values of one frame hold in their order: the last one stays", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.isPolite = false;
     const name = SETTING.initialWindowSize;
@@ -83,11 +83,11 @@ describe("acknowledgements", () => {
     hop.client.frame(FRAME.ping, FLAG.ack, 0, zeros(8));
     hop.pass();
     expect(pongs).toEqual([`1 0 ${payload.toHex()}`]);
-    const asked = new ClientHop().ask();
-    const toApp = watched(asked.app(), FRAME.ping);
-    asked.app().frame(FRAME.ping, 0, 0, payload);
-    asked.app().frame(FRAME.ping, FLAG.ack, 0, zeros(8));
-    asked.pass();
+    const clientHop = new ClientHop().request();
+    const toApp = watched(clientHop.app(), FRAME.ping);
+    clientHop.app().frame(FRAME.ping, 0, 0, payload);
+    clientHop.app().frame(FRAME.ping, FLAG.ack, 0, zeros(8));
+    clientHop.pass();
     expect(toApp).toEqual([`1 0 ${payload.toHex()}`]);
   });
 
@@ -108,8 +108,8 @@ describe("acknowledgements", () => {
 
 describe("windows of others", () => {
   /** An answer of 100,000 octets is under way to a client that gives no credit by itself. */
-  const answering = (window: number): ServerHop => {
-    const hop = new ServerHop({ answers: false });
+  const startResponse = (window: number): ServerHop => {
+    const hop = new ServerHop({ response: false });
     hop.client.isPolite = false;
     hop.client.setting(SETTING.initialWindowSize, window);
     hop.client.headers(1, GET_FIELDS);
@@ -119,7 +119,7 @@ describe("windows of others", () => {
   };
 
   test("6.9.2 a window that settings make smaller may be below nothing, and is waited for", () => {
-    const hop = answering(1_000);
+    const hop = startResponse(1_000);
     const { client } = hop;
     expect(content(client, 1)).toBe(1_000);
     client.setting(SETTING.initialWindowSize, 400); // now at -600
@@ -135,7 +135,7 @@ describe("windows of others", () => {
   });
 
   test("6.9.2 settings do not change the window of the connection", () => {
-    const hop = answering(10_000_000);
+    const hop = startResponse(10_000_000);
     expect(content(hop.client, 1)).toBe(65_535);
     hop.client.word(FRAME.windowUpdate, 1, 10_000);
     hop.pass();
@@ -146,7 +146,7 @@ describe("windows of others", () => {
   });
 
   test("6.9.1, 6.9.2 an app's windows are kept to as well", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const app = hop.app();
     app.headers(1, [[":status", "204"]]);
     app.isPolite = false;
@@ -168,7 +168,7 @@ describe("windows of others", () => {
   });
 
   test("4.2 no frame of ours is longer than every peer takes, whatever this one allows", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.setting(SETTING.maxFrameSize, 2 ** 24 - 1);
     hop.client.setting(SETTING.initialWindowSize, 2 ** 31 - 1);
     hop.client.word(FRAME.windowUpdate, 0, 1_000_000);
@@ -183,7 +183,7 @@ describe("windows of others", () => {
   });
 
   test("5.1.2 an app gets no more streams than it allows at a time, also when it allows less", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const app = hop.app();
     app.setting(SETTING.maxConcurrentStreams, 2);
     hop.pass();
@@ -239,13 +239,13 @@ describe("our windows", () => {
     expect(sent).toBeGreaterThanOrEqual(500_000);
     hop.client.frame(FRAME.data, FLAG.endStream, 1);
     hop.pass();
-    expect(hop.heard()).toEqual(answered(1));
+    expect(hop.received()).toEqual(okFrames(1));
   });
 });
 
 describe("ends", () => {
   test("8.1 fields of an app in the middle that do not end the stream", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(1, [[":status", "200"]], false);
     hop.app().data(1, "abc");
     hop.app().headers(1, [["x-late", "1"]], false);
@@ -258,7 +258,7 @@ describe("ends", () => {
 
   test("5.4.3 an app's connection that ends in the middle of an answer: no client takes the piece for the whole", () => {
     for (const end of ["end", "reset", "goaway"] as const) {
-      const hop = new ClientHop().ask();
+      const hop = new ClientHop().request();
       hop.app().headers(1, [[":status", "200"]], false);
       hop.app().data(1, "abc");
       if (end === "goaway")
@@ -273,10 +273,10 @@ describe("ends", () => {
   });
 
   test("6.8 what an app says of a stream that it gave up by GOAWAY is nobody's: it was asked elsewhere", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const first = hop.client;
     hop.client = hop.dial();
-    hop.ask();
+    hop.request();
     hop.app().frame(FRAME.goaway, 0, 0, Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 0));
     hop.app().headers(3, [[":status", "500"]]);
     hop.app(0).headers(1, [[":status", "204"]]);
@@ -298,6 +298,6 @@ describe("ends", () => {
     ]);
     hop.pass();
     expect(hop.seen).toStartWith("OPTIONS * HTTP/1.1\r\nhost: a\r\n");
-    expect(hop.heard()).toEqual(answered(1));
+    expect(hop.received()).toEqual(okFrames(1));
   });
 });

@@ -3,7 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, PREFACE, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
+import { ClientHop, EACH, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
 import { CONTROL, FRAMES, STREAMS } from "./connection-errors.ts";
 
 describe.each([
@@ -11,18 +11,18 @@ describe.each([
   ["streams", STREAMS],
   ["control", CONTROL],
 ] as const)("connection errors: %s", (_what, table) => {
-  test.each(table)("%s, by a client", (_rule, code, say) => {
+  test.each(table)("%s, by a client", (_rule, code, send) => {
     for (const options of EACH) {
       const hop = new ServerHop(options).begin();
-      say(hop.client);
+      send(hop.client);
       hop.expectOver(code);
     }
   });
 
-  test.each(table)("%s, by an app", (_rule, code, say) => {
+  test.each(table)("%s, by an app", (_rule, code, send) => {
     for (const splits of [false, true]) {
-      const hop = new ClientHop({ splits }).ask();
-      say(hop.app());
+      const hop = new ClientHop({ splits }).request();
+      send(hop.app());
       hop.expectOver(code);
     }
   });
@@ -58,53 +58,53 @@ describe("RFC 9113 3.4: the preface", () => {
       const app = new Http2End("server", true);
       app.isPolite = false; // an answer to our settings would be the first frame
       return app;
-    }).ask();
+    }).request();
     hop.app().frame(FRAME.ping, 0, 0, new Uint8Array(8));
     hop.pass();
     expect(hop.app().take()).toEqual([`GOAWAY 0 ${CODE.protocolError}`]);
     expect(hop.app().isClosed).toBe(true);
-    hop.expectNoAnswer();
+    hop.expectNoAppResponse();
   });
 
   test("of a server that speaks HTTP/1.1 after all", () => {
-    const hop = new ClientHop({}, () => new Http2End("server", true)).ask();
+    const hop = new ClientHop({}, () => new Http2End("server", true)).request();
     hop.app().end.send("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok");
     hop.pass();
-    hop.expectNoAnswer();
+    hop.expectNoAppResponse();
     expect(hop.app().isClosed).toBe(true);
   });
 });
 
 describe("connection errors of one role", () => {
   test("5.1.1 a stream that was passed over cannot be opened", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(9, GET_FIELDS);
     hop.client.headers(5, GET_FIELDS);
     hop.expectOver(CODE.protocolError);
   });
 
   test("5.1 closed: HEADERS and DATA of a stream that both ended", () => {
-    for (const say of [
+    for (const send of [
       (end: Http2End) => end.headers(1, GET_FIELDS),
       (end: Http2End) => end.data(1, "more"),
     ]) {
       const hop = new ServerHop();
       hop.expectServing(1);
-      say(hop.client);
+      send(hop.client);
       hop.expectOver(CODE.streamClosed);
     }
   });
 
   test("5.1 closed: HEADERS and DATA of an app on a stream that both ended", () => {
-    for (const say of [
+    for (const send of [
       (end: Http2End) => end.headers(1, [[":status", "200"]]),
       (end: Http2End) => end.data(1, "more"),
     ]) {
-      const hop = new ClientHop().ask();
+      const hop = new ClientHop().request();
       hop.app().headers(1, [[":status", "204"]]);
       hop.pass();
       expect(hop.statuses).toEqual([204]);
-      say(hop.app());
+      send(hop.app());
       hop.pass();
       expect(hop.app().take()).toContain(`GOAWAY 0 ${CODE.streamClosed}`);
       hop.expectServing(1, 1);
@@ -112,19 +112,19 @@ describe("connection errors of one role", () => {
   });
 
   test("5.1.1 an app that answers what it was not asked", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(3, [[":status", "200"]]);
     hop.expectOver(CODE.protocolError);
   });
 
   test("6.5.2 a server that would be pushed to", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().setting(SETTING.enablePush, 1);
     hop.expectOver(CODE.protocolError);
   });
 
   test("6.9.1 more than the connection's window", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.mesh.fabric.silent.add("10.0.0.2:8080"); // nobody takes it from us
     const { client } = hop;
     // Each stream keeps to its own window.
@@ -151,7 +151,7 @@ describe("connection errors of one role", () => {
   });
 
   test("5.4.1 what was answered before the mistake is sent before GOAWAY", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
     hop.apps[0]?.send("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok");
@@ -159,6 +159,6 @@ describe("connection errors of one role", () => {
     hop.pass(2_000);
     const seen = hop.client.take();
     expect(seen.at(-1)).toBe(`GOAWAY 1 ${CODE.protocolError}`);
-    if (seen.length > 1) expect(seen.slice(0, -1)).toEqual(answered(1));
+    if (seen.length > 1) expect(seen.slice(0, -1)).toEqual(okFrames(1));
   });
 });

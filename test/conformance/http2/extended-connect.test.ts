@@ -11,13 +11,13 @@ const OFFER: Fields = [
   ["sec-websocket-extensions", "permessage-deflate"],
   ["origin", "http://server"],
 ];
-const asking = (protocol: string, more: Fields = OFFER): Fields => [
+const connectFields = (protocol: string, more: Fields = OFFER): Fields => [
   [":method", "CONNECT"],
   [":protocol", protocol],
   ...GET_FIELDS.slice(1),
   ...more,
 ];
-const WEBSOCKET = asking("websocket");
+const WEBSOCKET = connectFields("websocket");
 const without = (name: string): Fields => WEBSOCKET.filter((field) => field[0] !== name);
 
 const acceptOf = (key: string): string =>
@@ -28,15 +28,15 @@ const switching = (accept: string): string =>
 const OPENED = "HEADERS 1 :status=200 sec-websocket-protocol=chat";
 
 /** A client has asked the agent for a WebSocket on stream 1. */
-function asked(options: ConstructorParameters<typeof ServerHop>[0] = {}): ServerHop {
-  const hop = new ServerHop({ ...options, answers: false });
+function requested(options: ConstructorParameters<typeof ServerHop>[0] = {}): ServerHop {
+  const hop = new ServerHop({ ...options, response: false });
   hop.client.headers(1, WEBSOCKET, false);
   return hop.pass();
 }
 
 /** And the app has opened it. */
-function opened(options?: Parameters<typeof asked>[0]): ServerHop {
-  const hop = asked(options);
+function opened(options?: Parameters<typeof requested>[0]): ServerHop {
+  const hop = requested(options);
   hop.apps[0]?.send(switching(acceptOf(keyIn(hop.seen))));
   hop.pass();
   expect(hop.client.take()).toEqual([OPENED]);
@@ -53,7 +53,7 @@ const offering = (): Http2End => {
   return end;
 };
 /** Somebody has asked for a WebSocket in HTTP/1.1, of an app that offers them. */
-const wanted = (splits = false): ClientHop => {
+const requestedOfApp = (splits = false): ClientHop => {
   const hop = new ClientHop({ splits }, offering);
   hop.client.send(GET_WEBSOCKET);
   return hop.pass();
@@ -65,8 +65,8 @@ const headsIn = (hop: ClientHop): string[] =>
     .filter((line) => line.startsWith("HEADERS"));
 const SWITCHED =
   "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nsec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n";
-function stands(splits = false): ClientHop {
-  const hop = wanted(splits);
+function openedByApp(splits = false): ClientHop {
+  const hop = requestedOfApp(splits);
   hop.app().take();
   hop.app().headers(1, [[":status", "200"]], false);
   hop.pass();
@@ -102,7 +102,7 @@ describe("3, the setting", () => {
   });
 
   test.each(WRONG)("%s, by an app", (_rule, values) => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     for (const value of values) hop.app().setting(SETTING.enableConnectProtocol, value);
     hop.expectOver(CODE.protocolError);
   });
@@ -140,8 +140,8 @@ describe("4, the extended CONNECT method", () => {
     ["without :scheme", without(":scheme")],
     ["without :path", without(":path")],
     ["`:protocol` twice", [[":protocol", "websocket"], ...WEBSOCKET]],
-    ["an empty protocol", asking("")],
-    ["what is no name of a protocol", asking("web socket")],
+    ["an empty protocol", connectFields("")],
+    ["what is no name of a protocol", connectFields("web socket")],
     ["`:protocol` behind a field", [...without(":protocol"), [":protocol", "websocket"]]],
     ["a length", [...WEBSOCKET, ["content-length", "5"]]],
     ["8.2.2 of RFC 9113 holds: no Upgrade", [...WEBSOCKET, ["upgrade", "websocket"]]],
@@ -161,7 +161,7 @@ describe("4, the extended CONNECT method", () => {
     "another protocol is answered 501 and counted: %s",
     (protocol) => {
       const hop = new ServerHop();
-      hop.client.headers(1, asking(protocol), false);
+      hop.client.headers(1, connectFields(protocol), false);
       hop.pass();
       expect(hop.client.take()).toEqual(["HEADERS 1 :status=501 END", `RST 1 ${CODE.noError}`]);
       expect(hop.refused("protocol_unsupported")).toBe(1);
@@ -182,7 +182,7 @@ describe("4, the extended CONNECT method", () => {
   });
 
   test("the authority says whom the request is for, and is nobody that is dialled", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     const fields = WEBSOCKET.map((field) =>
       field[0] === ":authority" ? ([":authority", "10.9.9.9:22"] as const) : field,
     );
@@ -195,7 +195,7 @@ describe("4, the extended CONNECT method", () => {
 describe("5, WebSocket of a client", () => {
   test("an app of HTTP/1.1 is asked by RFC 6455, with a key of ours and the client's own offer", () => {
     for (const options of EACH) {
-      const hop = asked(options);
+      const hop = requested(options);
       const [head = ""] = hop.seen.split("\r\n\r\n");
       expect(head).toStartWith("GET /a?b=c HTTP/1.1\r\nhost: server\r\n");
       const lines = head.split("\r\n");
@@ -209,7 +209,7 @@ describe("5, WebSocket of a client", () => {
 
   test("each has a key of its own, and one that a client sends goes nowhere", () => {
     const keys = [1, 2].map(() => {
-      const hop = new ServerHop({ answers: false });
+      const hop = new ServerHop({ response: false });
       hop.client.headers(1, [...WEBSOCKET, ["sec-websocket-key", "client"]], false);
       hop.pass();
       expect(hop.seen).not.toContain("client");
@@ -226,7 +226,7 @@ describe("5, WebSocket of a client", () => {
       hop.apps[0]?.send("0\r\n\r\nHTTP/1.1 200 OK\r\n\r\n");
       hop.pass();
       expect(hop.seen).toBe("\x01\x00GET / HTTP/1.1\r\n\r\n");
-      expect(hop.heard()).toEqual(["DATA 1 0\r\n\r\nHTTP/1.1 200 OK\r\n\r\n"]);
+      expect(hop.received()).toEqual(["DATA 1 0\r\n\r\nHTTP/1.1 200 OK\r\n\r\n"]);
       hop.client.end.stream?.reset();
       hop.expectNothingLeft();
     }
@@ -251,10 +251,10 @@ describe("5, WebSocket of a client", () => {
     ["a 204", () => "HTTP/1.1 204 X\r\n\r\n"],
   ])(
     "an app's answer that no client of HTTP/1.1 would take for a WebSocket is a 502: %s",
-    (_how, answer) => {
+    (_how, response) => {
       for (const options of EACH) {
-        const hop = asked(options);
-        hop.apps[0]?.send(answer(keyIn(hop.seen)));
+        const hop = requested(options);
+        hop.apps[0]?.send(response(keyIn(hop.seen)));
         hop.pass();
         expect(hop.client.take()[0]).toStartWith("HEADERS 1 :status=502 ");
         hop.expectNothingLeft();
@@ -264,12 +264,12 @@ describe("5, WebSocket of a client", () => {
 
   test("a refusal of the app's is its answer, and what the client said in the tunnel is nobody's", () => {
     for (const options of EACH) {
-      const hop = asked(options);
+      const hop = requested(options);
       hop.client.data(1, "GET /smuggled HTTP/1.1\r\nhost: server\r\n\r\n");
       hop.pass();
       hop.apps[0]?.send("HTTP/1.1 403 No\r\ncontent-length: 2\r\n\r\nno");
       hop.pass();
-      expect(hop.heard()).toEqual([
+      expect(hop.received()).toEqual([
         "HEADERS 1 :status=403 content-length=2",
         "DATA 1 no END",
         `RST 1 ${CODE.noError}`,
@@ -285,7 +285,7 @@ describe("5, WebSocket of a client", () => {
 
   test("what the client says before the answer comes to the app behind its 101, an end too", () => {
     for (const options of EACH) {
-      const hop = asked(options);
+      const hop = requested(options);
       hop.client.data(1, "early ");
       hop.client.data(1, "bird", true);
       hop.pass();
@@ -298,15 +298,15 @@ describe("5, WebSocket of a client", () => {
       app?.send("bye");
       app?.end();
       hop.pass();
-      const heard = hop.heard();
-      expect(heard[0]).toBe(OPENED);
-      expect(heard.slice(1).join("")).toBe("DATA 1 bye END");
+      const received = hop.received();
+      expect(received[0]).toBe(OPENED);
+      expect(received.slice(1).join("")).toBe("DATA 1 bye END");
       hop.expectNothingLeft();
     }
   });
 
   test("END_STREAM with the request is a client that has nothing to say", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(1, WEBSOCKET, true);
     hop.pass();
     const [app] = hop.apps;
@@ -315,7 +315,7 @@ describe("5, WebSocket of a client", () => {
     expect(app?.hasEnded).toBe(true);
     app?.end();
     hop.pass();
-    expect(hop.heard()).toEqual([OPENED, "DATA 1 hi END"]);
+    expect(hop.received()).toEqual([OPENED, "DATA 1 hi END"]);
     hop.expectNothingLeft();
   });
 
@@ -328,7 +328,7 @@ describe("5, WebSocket of a client", () => {
       expect(first.apps[0]?.hasEnded).toBe(true);
       first.apps[0]?.send("still here");
       first.pass();
-      expect(first.heard()).toEqual(["DATA 1 still here"]);
+      expect(first.received()).toEqual(["DATA 1 still here"]);
       first.apps[0]?.end();
       first.pass();
       expect(first.client.take()).toEqual(["DATA 1  END"]);
@@ -338,7 +338,7 @@ describe("5, WebSocket of a client", () => {
       second.apps[0]?.send("last");
       second.apps[0]?.end();
       second.pass();
-      expect(second.heard().join("")).toBe("DATA 1 last END");
+      expect(second.received().join("")).toBe("DATA 1 last END");
       second.client.data(1, "still here");
       second.pass();
       expect(second.seen).toBe("still here");
@@ -366,14 +366,14 @@ describe("5, WebSocket of a client", () => {
   });
 
   test("a reset while the app thinks about it, and the end of the connection, are resets to the app", () => {
-    for (const say of [
+    for (const send of [
       (hop: ServerHop) => hop.client.word(FRAME.rstStream, 1, CODE.cancel),
       (hop: ServerHop) => hop.client.end.stream?.reset(),
     ]) {
-      for (const begin of [asked, opened]) {
+      for (const begin of [requested, opened]) {
         const hop = begin();
         hop.client.data(1, "unread");
-        say(hop);
+        send(hop);
         hop.pass();
         expect(hop.apps[0]?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
         hop.expectNothingLeft();
@@ -396,7 +396,7 @@ describe("5, WebSocket of a client", () => {
       const hop = opened(options);
       hop.apps[0]?.send(big);
       hop.pass(2_000);
-      expect(hop.heard().join("").slice(7)).toBe(big);
+      expect(hop.received().join("").slice(7)).toBe(big);
       hop.apps[0]?.stream?.pause();
       let sent = 0;
       for (let allowed = 65_535; sent + 16_384 <= allowed && sent < 2_000_000; sent += 16_384) {
@@ -422,7 +422,7 @@ describe("5, WebSocket of a client", () => {
 describe("5, WebSocket to an app of HTTP/2", () => {
   test("is asked for by CONNECT without the handshake of HTTP/1.1, and its client gets the 101 that it can check", () => {
     for (const splits of [false, true]) {
-      const hop = wanted(splits);
+      const hop = requestedOfApp(splits);
       const [head = ""] = headsIn(hop);
       expect(head).toStartWith(
         "HEADERS 1 :method=CONNECT :protocol=websocket :scheme=http :path=/chat :authority=server sec-websocket-version=13",
@@ -446,7 +446,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
 
   test("bytes go both ways, each direction ends by itself", () => {
     for (const splits of [false, true]) {
-      const hop = stands(splits);
+      const hop = openedByApp(splits);
       hop.app().data(1, "hello");
       hop.client.send("\x01GET / HTTP/9\r\n\r\n");
       hop.pass();
@@ -464,17 +464,17 @@ describe("5, WebSocket to an app of HTTP/2", () => {
   });
 
   test("resets are resets", () => {
-    const hop = stands();
+    const hop = openedByApp();
     hop.app().word(FRAME.rstStream, 1, CODE.cancel);
     hop.pass();
     expect(hop.client.closed).toEqual({ is: "failed", code: "ECONNRESET" });
     hop.expectServing(0, 3);
-    const ended = stands();
+    const ended = openedByApp();
     ended.app().data(1, "", true);
     ended.app().word(FRAME.rstStream, 1, CODE.noError);
     ended.pass();
     expect(ended.client.closed).toEqual({ is: "failed", code: "ECONNRESET" });
-    const other = stands();
+    const other = openedByApp();
     other.client.stream?.reset();
     other.pass();
     expect(other.app().take()).toEqual([`RST 1 ${CODE.cancel}`]);
@@ -482,7 +482,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
   });
 
   test("a refusal of the app's is its answer, and our direction ends", () => {
-    const hop = wanted();
+    const hop = requestedOfApp();
     hop.app().take();
     hop.app().headers(1, [[":status", "403"]], false);
     hop.app().data(1, "no", true);

@@ -4,7 +4,7 @@ import { describe, expect, test } from "bun:test";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { answered, ClientHop, ServerHop } from "../../support/http/http2-hop.ts";
+import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const MORE = 12_000;
@@ -19,10 +19,10 @@ function expectCalmed(hop: ServerHop | ClientHop, end: Http2End, reason: string)
 }
 
 describe("floods of a client", () => {
-  const calmed = (reason: string, say: (end: Http2End, hop: ServerHop) => void): void => {
+  const calmed = (reason: string, send: (end: Http2End, hop: ServerHop) => void): void => {
     for (const way of ["outbound", "gateway"] as const) {
-      const hop = new ServerHop({ answers: false, way });
-      say(hop.client, hop);
+      const hop = new ServerHop({ response: false, way });
+      send(hop.client, hop);
       expectCalmed(hop, hop.client, reason);
       hop.expectNothingLeft();
     }
@@ -48,11 +48,11 @@ describe("floods of a client", () => {
       "PRIORITY of another length",
       (end: Http2End, id: number) => end.frame(FRAME.priority, 0, id, new Uint8Array(4)),
     ],
-  ])("made you reset (CVE-2025-8671): %s", (_how, say) =>
+  ])("made you reset (CVE-2025-8671): %s", (_how, send) =>
     calmed("made_you_reset", (client) => {
       for (let id = 1; id < 2_400; id += 2) {
         client.headers(id, GET_FIELDS);
-        say(client, id);
+        send(client, id);
       }
     }),
   );
@@ -77,10 +77,10 @@ describe("floods of a client", () => {
     ["window_flood", (end: Http2End) => end.word(FRAME.windowUpdate, 0, 1)],
     ["unknown_frames", (end: Http2End) => end.frame(99, 0, 1)],
     ["goaway_flood", (end: Http2End) => end.frame(FRAME.goaway, 0, 0, new Uint8Array(8))],
-  ] as const)("%s", (reason, say) =>
+  ] as const)("%s", (reason, send) =>
     calmed(reason, (client) => {
       client.headers(1, POST_FIELDS, false);
-      for (let i = 0; i < MORE; i++) say(client);
+      for (let i = 0; i < MORE; i++) send(client);
     }),
   );
 
@@ -130,7 +130,7 @@ describe("floods of a client", () => {
   });
 
   test("slow reads: credit by the octet", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.isPolite = false;
     client.setting(SETTING.initialWindowSize, 0);
@@ -147,7 +147,7 @@ describe("floods of a client", () => {
   });
 
   test("slow reads: a client that makes us answer and reads nothing is cut at what may wait for it", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.end.stream?.pause();
     for (let i = 0; i < 40; i++) {
@@ -161,13 +161,13 @@ describe("floods of a client", () => {
   });
 
   test("slow heads: a preface, settings, a frame or a block that does not come to its end", () => {
-    for (const say of [
+    for (const send of [
       (end: Http2End) => end.end.send(Uint8Array.of(0, 0)),
       (end: Http2End) => end.frame(FRAME.headers, 0, 1, get),
       (end: Http2End) => end.end.send(Uint8Array.of(0, 0, 9, 4, 0, 0, 0, 0, 0, 1)),
     ]) {
       const hop = new ServerHop();
-      say(hop.client);
+      send(hop.client);
       hop.pass(9_000);
       expect(hop.client.isClosed).toBe(false);
       expectCalmed(hop, hop.client, "slow_head");
@@ -188,20 +188,20 @@ describe("floods of an app", () => {
       "goaway_flood",
       (end: Http2End) => end.frame(FRAME.goaway, 0, 0, Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 0)),
     ],
-  ] as const)("%s", (reason, say) => {
-    const hop = new ClientHop().ask();
-    for (let i = 0; i < MORE; i++) say(hop.app());
+  ] as const)("%s", (reason, send) => {
+    const hop = new ClientHop().request();
+    for (let i = 0; i < MORE; i++) send(hop.app());
     expectCalmed(hop, hop.app(), reason);
-    hop.expectNoAnswer();
+    hop.expectNoAppResponse();
     hop.expectServing(1, 1);
   });
 
   test("CONTINUATION without end, and an HPACK bomb", () => {
-    const endless = new ClientHop().ask();
+    const endless = new ClientHop().request();
     endless.app().frame(FRAME.headers, 0, 1);
     for (let i = 0; i < 17; i++) endless.app().frame(FRAME.continuation, 0, 1);
     expectCalmed(endless, endless.app(), "continuations");
-    const bomb = new ClientHop().ask();
+    const bomb = new ClientHop().request();
     const entry = [0x40, 1, 97, 0x7f, 0xa1, 0x1e, ...new Array<number>(4_000).fill(97)];
     const block = [0x88, ...entry, ...new Array<number>(12_000).fill(0x80 | 62)];
     bomb.app().frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, 1, Uint8Array.from(block));
@@ -209,7 +209,7 @@ describe("floods of an app", () => {
   });
 
   test("empty_data", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(1, [[":status", "200"]], false);
     for (let i = 0; i < MORE; i++) hop.app().frame(FRAME.data, 0, 1);
     expectCalmed(hop, hop.app(), "empty_data");
@@ -220,7 +220,11 @@ describe("floods of an app", () => {
     const hop = new ClientHop();
     const clients = Array.from({ length: 90 }, () => hop.dial());
     let id = 1;
-    for (let asked = 0; asked < 1_170 && hop.apps[0]?.isClosed !== true; asked += clients.length) {
+    for (
+      let requests = 0;
+      requests < 1_170 && hop.apps[0]?.isClosed !== true;
+      requests += clients.length
+    ) {
       for (const client of clients) client.send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
       hop.mesh.clock.pass(1);
       for (const _ of clients) {
@@ -233,7 +237,7 @@ describe("floods of an app", () => {
   });
 
   test("slow reads: an app that makes us answer and reads nothing is cut at what may wait for it", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const app = hop.app();
     app.end.stream?.pause();
     for (let i = 0; i < 40; i++) {
@@ -242,7 +246,7 @@ describe("floods of an app", () => {
     }
     hop.pass(3_000);
     expect(hop.refused("slow_read")).toBe(1);
-    hop.expectNoAnswer();
+    hop.expectNoAppResponse();
     hop.expectServing(1, 1);
   });
 
@@ -262,7 +266,7 @@ describe("floods of an app", () => {
   };
 
   test("interim responses: as many as one request may get, one more, and more bytes of them", () => {
-    const most = new ClientHop().ask();
+    const most = new ClientHop().request();
     interim(most, INTERIM_MAX);
     most.app().headers(1, [[":status", "204"]]);
     most.pass();
@@ -271,7 +275,7 @@ describe("floods of an app", () => {
       [INTERIM_MAX + 1, "", INTERIM_MAX],
       [30, "y".repeat(10_000), Math.floor(INTERIM_BYTES_MAX / 10_030)],
     ] as const) {
-      const hop = new ClientHop().ask();
+      const hop = new ClientHop().request();
       interim(hop, count, value);
       expect(hop.app().take()).toEqual([`RST 1 ${CODE.enhanceYourCalm}`]);
       expect(hop.statuses).toEqual([...new Array(passed).fill(103), 502]);
@@ -283,7 +287,7 @@ describe("floods of an app", () => {
   test("interim responses to a client that does not read: no more are held for it than it may get", () => {
     const hop = new ClientHop({ config: { streamIdleTimeoutMs: 5_000 } });
     hop.client.stream?.pause();
-    hop.ask();
+    hop.request();
     interim(hop, 1_000, "y".repeat(1_000));
     expect(hop.refused("interim_flood")).toBe(1);
     expect(hop.app().take()).toEqual([`RST 1 ${CODE.enhanceYourCalm}`]);
@@ -293,7 +297,7 @@ describe("floods of an app", () => {
 
 describe("what only looks like a flood", () => {
   test("a long download whose client gives credit for every frame", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
     const chunks = 13_000;
@@ -313,7 +317,7 @@ describe("what only looks like a flood", () => {
   });
 
   test("a thousand requests after one another, each cancelled when half of its answer is there, in ten seconds", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     for (let i = 0; i < 1_000; i++) {
       const id = 2 * i + 1;
       hop.client.headers(id, GET_FIELDS);
@@ -328,7 +332,7 @@ describe("what only looks like a flood", () => {
     const hop = new ServerHop();
     hop.client.headers(1, [...GET_FIELDS, ["x", "y".repeat(15_000)], ["z", "y".repeat(1_000)]]);
     for (let i = 0; i < 1; i++) hop.pass();
-    expect(hop.heard()).toEqual(answered(1));
+    expect(hop.received()).toEqual(okFrames(1));
     const long = blockOf([
       ...GET_FIELDS,
       ...Array.from({ length: 62 }, (_, i) => [`x-${i}`, "y".repeat(1_000)] as const),

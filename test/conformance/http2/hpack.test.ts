@@ -3,44 +3,45 @@
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS } from "../../support/http/http2-end.ts";
-import { answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
+import { ClientHop, EACH, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const hex = (text: string): number[] =>
   (text.replace(/\s/g, "").match(/../g) ?? []).map((pair) => Number.parseInt(pair, 16));
 
 /** Behind a whole and good list of fields, or (size updates) before it. */
-const INVALID: readonly (readonly [rule: string, block: string, place: "before" | "behind"])[] = [
-  ["2.3.3 an index beyond the static table, with no dynamic one", "be", "behind"],
-  ["2.3.3 an index far beyond", "ff ff 03", "behind"],
-  ["2.3.3 a name's index beyond both tables", "7e 01 61", "behind"],
-  ["2.3.3 the same in a literal that is not indexed", "0f 2f 01 61", "behind"],
-  ["2.3.3 the same in one that is never indexed", "1f 2f 01 61", "behind"],
-  ["4.2 a size update behind a field", "20", "behind"],
-  ["4.2 a third size update", "20 20 20", "before"],
-  ["6.3 a size beyond the limit, by one", "3f e2 1f", "before"],
-  ["6.3 a size far beyond the limit", "3f ff ff 7f", "before"],
-  ["5.1 an index without end", "ff ff ff ff ff ff ff ff", "behind"],
-  ["5.1 an index that is cut", "ff", "behind"],
-  ["5.1 an index of many zeros", "ff 80 80 80 80 80 80 00", "behind"],
-  ["5.1 an index that overflows 32 bits", "ff ff ff ff ff 1f", "behind"],
-  ["5.1 a length that overflows", "40 7f ff ff ff ff 1f 61", "behind"],
-  ["5.2 a name without a length", "40", "behind"],
-  ["5.2 a name beyond its block", "40 05 61", "behind"],
-  ["5.2 no value", "40 01 61", "behind"],
-  ["5.2 a value beyond its block", "40 01 61 05 61", "behind"],
-  ["5.2 Huffman padding longer than 7 bits", "40 01 61 82 1f ff", "behind"],
-  ["5.2 Huffman padding of 8 bits alone", "40 01 61 81 ff", "behind"],
-  ["5.2 Huffman padding that is not all ones", "40 01 61 81 18", "behind"],
-  ["5.2 EOS within a string", "40 01 61 84 ff ff ff ff", "behind"],
-  ["5.2 EOS in a name", "40 84 ff ff ff ff 01 61", "behind"],
-  ["6.1 an index of 0", "80", "behind"],
-];
+const INVALID: readonly (readonly [rule: string, block: string, position: "before" | "behind"])[] =
+  [
+    ["2.3.3 an index beyond the static table, with no dynamic one", "be", "behind"],
+    ["2.3.3 an index far beyond", "ff ff 03", "behind"],
+    ["2.3.3 a name's index beyond both tables", "7e 01 61", "behind"],
+    ["2.3.3 the same in a literal that is not indexed", "0f 2f 01 61", "behind"],
+    ["2.3.3 the same in one that is never indexed", "1f 2f 01 61", "behind"],
+    ["4.2 a size update behind a field", "20", "behind"],
+    ["4.2 a third size update", "20 20 20", "before"],
+    ["6.3 a size beyond the limit, by one", "3f e2 1f", "before"],
+    ["6.3 a size far beyond the limit", "3f ff ff 7f", "before"],
+    ["5.1 an index without end", "ff ff ff ff ff ff ff ff", "behind"],
+    ["5.1 an index that is cut", "ff", "behind"],
+    ["5.1 an index of many zeros", "ff 80 80 80 80 80 80 00", "behind"],
+    ["5.1 an index that overflows 32 bits", "ff ff ff ff ff 1f", "behind"],
+    ["5.1 a length that overflows", "40 7f ff ff ff ff 1f 61", "behind"],
+    ["5.2 a name without a length", "40", "behind"],
+    ["5.2 a name beyond its block", "40 05 61", "behind"],
+    ["5.2 no value", "40 01 61", "behind"],
+    ["5.2 a value beyond its block", "40 01 61 05 61", "behind"],
+    ["5.2 Huffman padding longer than 7 bits", "40 01 61 82 1f ff", "behind"],
+    ["5.2 Huffman padding of 8 bits alone", "40 01 61 81 ff", "behind"],
+    ["5.2 Huffman padding that is not all ones", "40 01 61 81 18", "behind"],
+    ["5.2 EOS within a string", "40 01 61 84 ff ff ff ff", "behind"],
+    ["5.2 EOS in a name", "40 84 ff ff ff ff 01 61", "behind"],
+    ["6.1 an index of 0", "80", "behind"],
+  ];
 
 describe("RFC 7541: what is no header block", () => {
-  test.each(INVALID)("%s, by a client", (_rule, block, place) => {
+  test.each(INVALID)("%s, by a client", (_rule, block, position) => {
     const bad = hex(block);
-    const whole = Uint8Array.from(place === "before" ? [...bad, ...get] : [...get, ...bad]);
+    const whole = Uint8Array.from(position === "before" ? [...bad, ...get] : [...get, ...bad]);
     for (const options of EACH) {
       // Its last octet in the same frame, and in the next.
       for (const split of [whole.length, whole.length - 1]) {
@@ -57,10 +58,10 @@ describe("RFC 7541: what is no header block", () => {
     }
   });
 
-  test.each(INVALID)("%s, by an app", (_rule, block, place) => {
-    const hop = new ClientHop().ask();
+  test.each(INVALID)("%s, by an app", (_rule, block, position) => {
+    const hop = new ClientHop().request();
     const bad = hex(block);
-    const whole = place === "before" ? [...bad, 0x88] : [0x88, ...bad];
+    const whole = position === "before" ? [...bad, 0x88] : [0x88, ...bad];
     hop.app().frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, 1, Uint8Array.from(whole));
     hop.expectOver(CODE.compressionError);
   });
@@ -118,7 +119,7 @@ describe("RFC 7541: what a block may be", () => {
     hop.client.take();
     send(hop, 3, [...hex("20 3f e1 1f"), ...get]);
     hop.pass();
-    expect(hop.heard()).toEqual(answered(3));
+    expect(hop.received()).toEqual(okFrames(3));
     send(hop, 5, [...get, 0x80 | 62]);
     hop.expectOver(CODE.compressionError);
   });

@@ -72,18 +72,18 @@ describe("requests", () => {
 describe("responses", () => {
   test.each(RESPONSES)("%s", (_rule, fields) => {
     for (const splits of [false, true]) {
-      const hop = new ClientHop({ splits }).ask();
+      const hop = new ClientHop({ splits }).request();
       hop.app().headers(1, fields);
       hop.pass();
       expect(hop.app().take()).toContain(RESET[0] ?? "");
-      hop.expectNoAnswer();
+      hop.expectNoAppResponse();
       hop.expectServing(0, 3);
       hop.expectNothingLeft();
     }
   });
 
   test.each(TRAILERS)("trailers: %s", (_rule, fields) => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(1, [[":status", "200"]], false);
     hop.app().data(1, "abc");
     hop.app().headers(1, fields);
@@ -98,7 +98,7 @@ describe("responses", () => {
     ["longer than its length", "abcd", false],
     ["shorter than its length", "ab", true],
   ])("8.1.1 content %s", (_rule, content, isLast) => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(
       1,
       [
@@ -115,20 +115,20 @@ describe("responses", () => {
   });
 
   test("8.1 DATA before the head, and content where there is none", () => {
-    const early = new ClientHop().ask();
+    const early = new ClientHop().request();
     early.app().data(1, "abc");
     early.pass();
     expect(early.app().take()).toContain(RESET[0] ?? "");
-    early.expectNoAnswer();
+    early.expectNoAppResponse();
     for (const status of ["204", "304"]) {
-      const hop = new ClientHop().ask();
+      const hop = new ClientHop().request();
       hop.app().headers(1, [[":status", status]], false);
       hop.app().data(1, "abc");
       hop.pass();
       expect(hop.app().take()).toContain(RESET[0] ?? "");
       expect(hop.client.text).not.toContain("abc");
     }
-    const head = new ClientHop().ask("HEAD / HTTP/1.1\r\nhost: a\r\n\r\n");
+    const head = new ClientHop().request("HEAD / HTTP/1.1\r\nhost: a\r\n\r\n");
     head.app().headers(
       1,
       [
@@ -148,7 +148,7 @@ describe("responses", () => {
       ["HEAD", "200"],
       ["GET", "304"],
     ] as const) {
-      const hop = new ClientHop().ask(`${method} / HTTP/1.1\r\nhost: a\r\n\r\n`);
+      const hop = new ClientHop().request(`${method} / HTTP/1.1\r\nhost: a\r\n\r\n`);
       hop.app().headers(1, [
         [":status", status],
         ["content-length", "3"],

@@ -3,10 +3,10 @@
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { ANSWER, answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
+import { ClientHop, EACH, OK_RESPONSE, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
 
-const each = (ids: readonly number[], say: (id: number) => void): void => {
-  for (const id of ids) say(id);
+const each = (ids: readonly number[], send: (id: number) => void): void => {
+  for (const id of ids) send(id);
 };
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const WITH_LENGTH = [...POST_FIELDS, ["content-length", "3"]] as const;
@@ -29,10 +29,10 @@ const OF_OPEN = [
 ] as const satisfies readonly (readonly [string, number, (end: Http2End) => void])[];
 
 describe("stream errors by anybody", () => {
-  test.each(OF_OPEN)("%s, by a client", (_rule, code, say) => {
+  test.each(OF_OPEN)("%s, by a client", (_rule, code, send) => {
     for (const options of EACH) {
       const hop = new ServerHop({ ...options }).begin();
-      say(hop.client);
+      send(hop.client);
       hop.pass();
       expect(hop.client.take()).toEqual([`RST 1 ${code}`]);
       for (const app of hop.apps) expect(app.closed).toEqual({ is: "failed", code: "ECONNRESET" });
@@ -42,12 +42,12 @@ describe("stream errors by anybody", () => {
     }
   });
 
-  test.each(OF_OPEN)("%s, by an app", (_rule, code, say) => {
-    const hop = new ClientHop().ask();
-    say(hop.app());
+  test.each(OF_OPEN)("%s, by an app", (_rule, code, send) => {
+    const hop = new ClientHop().request();
+    send(hop.app());
     hop.pass();
     expect(hop.app().take()).toContain(`RST 1 ${code}`);
-    hop.expectNoAnswer();
+    hop.expectNoAppResponse();
     hop.expectServing(0, 3);
     hop.expectNothingLeft();
   });
@@ -55,15 +55,15 @@ describe("stream errors by anybody", () => {
 
 describe("stream errors by a client", () => {
   test("5.1 half-closed (remote): DATA and HEADERS behind the end are STREAM_CLOSED", () => {
-    for (const say of [
+    for (const send of [
       (end: Http2End) => end.data(1, "more"),
       (end: Http2End) => end.headers(1, [["x-late", "1"]]),
       (end: Http2End) => end.headers(1, GET_FIELDS),
     ]) {
-      const hop = new ServerHop({ answers: false });
+      const hop = new ServerHop({ response: false });
       hop.client.headers(1, GET_FIELDS);
       hop.pass();
-      say(hop.client);
+      send(hop.client);
       hop.pass();
       expect(hop.client.take()).toEqual([`RST 1 ${CODE.streamClosed}`]);
       expect(hop.seen).not.toContain("x-late");
@@ -71,7 +71,7 @@ describe("stream errors by a client", () => {
   });
 
   test("5.1.2 more streams than we allow are refused, so that they may be asked again", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     for (let id = 1; id <= 505; id += 2) hop.client.headers(id, GET_FIELDS);
     hop.pass();
     expect(hop.client.take()).toEqual([
@@ -85,7 +85,7 @@ describe("stream errors by a client", () => {
   test.each([0, 255])(
     "6.9.1 more than the stream's window, %d octets of padding included",
     (padding) => {
-      const hop = new ServerHop({ answers: false });
+      const hop = new ServerHop({ response: false });
       hop.mesh.fabric.silent.add("10.0.0.2:8080"); // so that nothing is read on
       hop.client.headers(1, POST_FIELDS, false);
       const payload = new Uint8Array(16_384);
@@ -130,10 +130,10 @@ describe("stream errors by a client", () => {
         end.headers(1, []);
       },
     ],
-  ])("8.1.1 content that is not as long as its content-length says: %s", (_how, say) => {
+  ])("8.1.1 content that is not as long as its content-length says: %s", (_how, send) => {
     for (const splits of [false, true]) {
       const hop = new ServerHop({ splits }).begin(1, WITH_LENGTH);
-      say(hop.client);
+      send(hop.client);
       hop.pass();
       expect(hop.client.take()).toEqual([`RST 1 ${CODE.protocolError}`]);
       for (const app of hop.apps) expect(app.closed).toEqual({ is: "failed", code: "ECONNRESET" });
@@ -151,7 +151,7 @@ describe("stream errors by a client", () => {
 });
 
 describe("what a client may do", () => {
-  const borne: readonly (readonly [string, (end: Http2End) => void])[] = [
+  const tolerated: readonly (readonly [string, (end: Http2End) => void])[] = [
     ["4.1 flags without meaning", (e) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
     [
       "4.1 the reserved bit",
@@ -183,11 +183,11 @@ describe("what a client may do", () => {
     ["6.4 RST_STREAM of a stream that is over", (e) => e.word(FRAME.rstStream, 1, CODE.noError)],
     ["7 a code that nobody knows", (e) => e.word(FRAME.rstStream, 1, 0xdead_beef)],
   ];
-  test.each(borne)("%s", (_rule, say) => {
+  test.each(tolerated)("%s", (_rule, send) => {
     for (const options of EACH) {
       const hop = new ServerHop(options);
       hop.expectServing(1);
-      say(hop.client);
+      send(hop.client);
       hop.pass();
       hop.client.take();
       hop.expectServing(3);
@@ -205,7 +205,7 @@ describe("what a client may do", () => {
         hop.client.frame(FRAME.continuation, 0, 1, block.slice(at, at + 1));
       hop.client.frame(FRAME.continuation, FLAG.endHeaders, 1, block.slice(9));
       hop.pass();
-      expect(hop.heard()).toEqual(answered(1));
+      expect(hop.received()).toEqual(okFrames(1));
       expect(hop.seen).toStartWith("GET /a?b=c HTTP/1.1\r\nhost: server\r\n");
     }
   });
@@ -217,7 +217,7 @@ describe("what a client may do", () => {
       hop.client.frame(FRAME.data, FLAG.padded, 1, Uint8Array.of(2, 0, 0));
       hop.client.frame(FRAME.data, FLAG.endStream, 1);
       hop.pass();
-      expect(hop.heard()).toEqual(answered(1));
+      expect(hop.received()).toEqual(okFrames(1));
       expect(hop.seen).toEndWith("\r\n\r\n2\r\nhi\r\n0\r\n\r\n");
     }
   });
@@ -235,25 +235,25 @@ describe("what a client may do", () => {
     const block = Uint8Array.of(...blockOf(GET_FIELDS), 0x80 | 62);
     hop.client.frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, 3, block);
     hop.pass();
-    expect(hop.heard()).toEqual(answered(3));
+    expect(hop.received()).toEqual(okFrames(3));
     expect(hop.seen).toContain("x-a: one\r\n");
   });
 
   test("6.8 a client that goes away is answered what it asked, and the connection closes", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.client.frame(FRAME.goaway, 0, 0, zeros(40));
     hop.client.headers(3, GET_FIELDS);
     hop.pass();
-    for (const app of hop.apps) app.send(ANSWER);
+    for (const app of hop.apps) app.send(OK_RESPONSE);
     hop.pass(2_000);
-    expect(hop.heard()).toEqual([...answered(1), ...answered(3)]);
+    expect(hop.received()).toEqual([...okFrames(1), ...okFrames(3)]);
     expect(hop.client.isClosed).toBe(true);
     hop.expectNothingLeft();
   });
 
   test("6.8 what is asked after GOAWAY was answered is not looked at, and costs the others nothing", () => {
-    const hop = new ServerHop({ answers: false });
+    const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
     hop.host.plane.drain();
@@ -264,9 +264,9 @@ describe("what a client may do", () => {
     hop.client.word(FRAME.rstStream, 3, CODE.cancel);
     hop.pass();
     expect(hop.client.take()).toEqual([]);
-    hop.apps[0]?.send(ANSWER);
+    hop.apps[0]?.send(OK_RESPONSE);
     hop.pass(2_000);
-    expect(hop.heard()).toEqual(answered(1));
+    expect(hop.received()).toEqual(okFrames(1));
     expect(hop.seen.match(/HTTP\/1\.1/g)).toHaveLength(1);
     expect(hop.client.isClosed).toBe(true);
   });
@@ -276,7 +276,9 @@ describe("what an app may do", () => {
   const OK = [[":status", "200"]] as const;
 
   test("8.1 answer before it has the whole request, and ask for no more of it", () => {
-    const hop = new ClientHop().ask("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
+    const hop = new ClientHop().request(
+      "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc",
+    );
     hop.app().headers(1, OK, false);
     hop.app().data(1, "early", true);
     hop.app().word(FRAME.rstStream, 1, CODE.noError);
@@ -287,7 +289,7 @@ describe("what an app may do", () => {
   });
 
   test("8.1 interim responses before the final one; 101 is none of them", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().headers(
       1,
       [
@@ -300,11 +302,11 @@ describe("what an app may do", () => {
     hop.app().headers(1, [[":status", "204"]]);
     hop.pass();
     expect(hop.statuses).toEqual([103, 102, 204]);
-    const other = new ClientHop().ask();
+    const other = new ClientHop().request();
     other.app().headers(1, [[":status", "101"]], false);
     other.pass();
     expect(other.app().take()).toEqual([`RST 1 ${CODE.protocolError}`]);
-    other.expectNoAnswer();
+    other.expectNoAppResponse();
   });
 
   test.each([
@@ -316,18 +318,18 @@ describe("what an app may do", () => {
     ["6.3 PRIORITY", (e: Http2End) => e.frame(FRAME.priority, 0, 1, zeros(5))],
     ["6.5 more settings", (e: Http2End) => e.setting(SETTING.maxFrameSize, 2 ** 24 - 1)],
     ["6.9 credit", (e: Http2End) => e.word(FRAME.windowUpdate, 1, 1_000)],
-  ] as const)("%s", (_rule, say) => {
-    const hop = new ClientHop({ splits: true }).ask();
-    say(hop.app());
+  ] as const)("%s", (_rule, send) => {
+    const hop = new ClientHop({ splits: true }).request();
+    send(hop.app());
     hop.app().headers(1, [[":status", "204"]]);
-    say(hop.app());
+    send(hop.app());
     hop.pass();
     expect(hop.statuses).toEqual([204]);
     hop.expectServing(0, 3);
   });
 
   test("6.8 go away: streams it named are finished, others asked again elsewhere", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const payload = zeros(8);
     payload[3] = 1;
     hop.app().frame(FRAME.goaway, 0, 0, payload);
@@ -345,12 +347,12 @@ describe("what an app may do", () => {
   const POST = "POST /p HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc";
   const lastStream = (id: number): Uint8Array => Uint8Array.of(0, 0, 0, id, 0, 0, 0, 0);
   /** What the app is asked on that stream of its nth connection. */
-  const asked = (hop: ClientHop, id: number, nth = 0): boolean =>
+  const receivedPost = (hop: ClientHop, id: number, nth = 0): boolean =>
     hop
       .app(nth)
       .take()
       .some((line) => line.startsWith(`DATA ${id} abc`));
-  const expectAnswered = (hop: ClientHop, id: number, nth = 0): void => {
+  const expectCreated = (hop: ClientHop, id: number, nth = 0): void => {
     hop.app(nth).headers(id, [[":status", "201"]]);
     hop.pass();
     expect(hop.statuses).toEqual([201]);
@@ -360,20 +362,20 @@ describe("what an app may do", () => {
 
   test("8.7 REFUSED_STREAM: not processed, so it is asked again whatever its method", () => {
     for (const splits of [false, true]) {
-      const hop = new ClientHop({ splits }).ask(POST);
+      const hop = new ClientHop({ splits }).request(POST);
       hop.app().word(FRAME.rstStream, 1, CODE.refusedStream);
       hop.pass();
-      expect(asked(hop, 3)).toBe(true);
-      expectAnswered(hop, 3);
+      expect(receivedPost(hop, 3)).toBe(true);
+      expectCreated(hop, 3);
     }
   });
 
   test("8.7 REFUSED_STREAM without end: two more times, and then the client is told", () => {
-    const hop = new ClientHop().ask(POST);
+    const hop = new ClientHop().request(POST);
     for (const id of [1, 3, 5]) {
       hop.app().word(FRAME.rstStream, id, CODE.refusedStream);
       hop.pass();
-      expect(asked(hop, id + 2)).toBe(id < 5);
+      expect(receivedPost(hop, id + 2)).toBe(id < 5);
     }
     expect(hop.statuses).toEqual([503]);
     expect(hop.host.count("istio_requests_total", { response_flags: "UR" })).toBe(1);
@@ -382,10 +384,10 @@ describe("what an app may do", () => {
 
   test("8.7 another reset says nothing of what was done: what may not be sent twice is not", () => {
     for (const code of [CODE.cancel, CODE.internalError, CODE.noError]) {
-      const hop = new ClientHop().ask(POST);
+      const hop = new ClientHop().request(POST);
       hop.app().word(FRAME.rstStream, 1, code);
       hop.pass(2_000);
-      expect(asked(hop, 3)).toBe(false);
+      expect(receivedPost(hop, 3)).toBe(false);
       expect(hop.statuses).toEqual([503]);
       expect(hop.host.count("istio_requests_total", { response_flags: "UC" })).toBe(1);
     }
@@ -393,32 +395,32 @@ describe("what an app may do", () => {
 
   test("8.7 REFUSED_STREAM behind the beginning of an answer is a lie, and believed no more than one", () => {
     for (const begun of ["103", "200"]) {
-      const hop = new ClientHop().ask(POST);
+      const hop = new ClientHop().request(POST);
       hop.app().headers(1, [[":status", begun]], false);
       hop.app().word(FRAME.rstStream, 1, CODE.refusedStream);
       hop.pass(2_000);
-      expect(asked(hop, 3)).toBe(false);
+      expect(receivedPost(hop, 3)).toBe(false);
       expect(hop.statuses[0]).toBe(Number(begun));
       expect(hop.statuses).not.toContain(201);
     }
   });
 
   test("6.8, 8.7: a stream above the last of GOAWAY is asked again on another connection, whatever its method", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     const first = hop.client;
     hop.client = hop.dial();
-    hop.ask(POST);
+    hop.request(POST);
     hop.app().frame(FRAME.goaway, 0, 0, lastStream(1));
     hop.pass();
-    expect(asked(hop, 1, 1)).toBe(true);
+    expect(receivedPost(hop, 1, 1)).toBe(true);
     hop.app().headers(1, [[":status", "204"]]);
     hop.pass();
     expect(first.text).toStartWith("HTTP/1.1 204 ");
-    expectAnswered(hop, 1, 1);
+    expectCreated(hop, 1, 1);
   });
 
   test("6.8, 8.7: a stream that GOAWAY names may have been processed, and is not asked twice", () => {
-    const hop = new ClientHop().ask(POST);
+    const hop = new ClientHop().request(POST);
     hop.app().frame(FRAME.goaway, 0, 0, lastStream(1));
     hop.app().end.stream?.close();
     hop.pass(2_000);
@@ -430,28 +432,28 @@ describe("what an app may do", () => {
     const hop = new ClientHop();
     hop.expectServing(0, 1); // its lane lies idle
     hop.client = hop.dial();
-    hop.ask(); // another keeps the connection
+    hop.request(); // another keeps the connection
     hop.app().frame(FRAME.goaway, 0, 0, lastStream(3));
     hop.pass();
     hop.client = hop.dial();
     hop.client.send(POST);
     hop.pass();
-    expect(asked(hop, 1, 1)).toBe(true);
+    expect(receivedPost(hop, 1, 1)).toBe(true);
     hop.app(1).headers(1, [[":status", "201"]]);
     hop.pass();
     expect(hop.statuses).toEqual([201]);
   });
 
   test("5.1.2, 8.7: what waited for a stream is asked elsewhere when the connection ends", () => {
-    const hop = new ClientHop().ask();
+    const hop = new ClientHop().request();
     hop.app().setting(SETTING.maxConcurrentStreams, 1);
     hop.pass();
     hop.client = hop.dial();
     hop.client.send(POST);
     hop.pass();
-    expect(asked(hop, 3)).toBe(false);
+    expect(receivedPost(hop, 3)).toBe(false);
     hop.app().end.stream?.reset();
     hop.pass();
-    expect(asked(hop, 1, 1)).toBe(true);
+    expect(receivedPost(hop, 1, 1)).toBe(true);
   });
 });

@@ -4,7 +4,7 @@
 import {
   agentSnapshot,
   agentStatus,
-  harmThread,
+  injectThreadFault,
   isAgentReady,
 } from "../../../cli/demo/lab/agents.ts";
 import { startLoad } from "../../../cli/demo/lab/programs.ts";
@@ -23,7 +23,14 @@ import {
 import { Capture, type Flow } from "../capture.ts";
 import { helperCommand } from "../helpers.ts";
 import { squatOnPorts } from "./squatters.ts";
-import { type CheckContext, holds, isOnly, type Step, shown, within } from "./step.ts";
+import {
+  assertThat,
+  assertWithin,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  type Step,
+} from "./step.ts";
 import { Watch } from "./watch.ts";
 
 const BACK_WITHIN_MS = 1_000;
@@ -42,7 +49,7 @@ export const agentDeath: Step = {
   async run(context) {
     const { demo } = context;
     demo.agentOptions = ["--test-faults"];
-    const figures = [await killUnderLoad(context), await harmThreads(context)];
+    const figures = [await killUnderLoad(context), await injectThreadFaults(context)];
     demo.agentOptions = [];
     figures.push(await squatOnPorts(context));
     return figures.join("; ");
@@ -68,13 +75,13 @@ async function watchUndeclared(context: CheckContext) {
   const out = { host: gatewayOf(web), port: 80, path: "/" };
   const into = { host: addressOf(web), port: UNDECLARED_PORT, path: "/health" };
   return {
-    undeclaredOut: await Watch.start(context, web, UID.stranger, out),
+    undeclaredOut: await Watch.start(context, web, UID.otherUser, out),
     undeclaredIn: await Watch.start(context, ROUTER, UID.bystander, into),
   };
 }
 
 async function killUnderLoad(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
+  const { demo, log } = context;
   const site = demo.lab.spawn(namespaceOf(web), helperCommand("site", UNDECLARED_PORT), {
     uid: UID.bystander,
     log: logPath("undeclared"),
@@ -91,20 +98,28 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
   const all = Object.values(watches);
   try {
     for (const watch of all) await watch.untilSeen("200", 0, GIVES_UP_MS);
-    say("kill -9 of the agent on web");
+    log("kill -9 of the agent on web");
     const { killedAtMs, goneAtMs } = await demo.agentOn(web).crash();
     const declaredMs = await watches.declared.untilSeen("200", goneAtMs, GIVES_UP_MS);
     const virtualMs = await watches.virtual.untilSeen("200", goneAtMs, GIVES_UP_MS);
     await until("the redirect", GIVES_UP_MS, () => isAgentReady(web));
     await Promise.all(all.map((watch) => watch.stop()));
-    const declared = within(context, "declared ports", declaredMs - killedAtMs, BACK_WITHIN_MS);
-    const virtual = within(context, "virtual IPs", virtualMs - killedAtMs, BACK_WITHIN_MS);
+    const declared = assertWithin(
+      context,
+      "declared ports",
+      declaredMs - killedAtMs,
+      BACK_WITHIN_MS,
+    );
+    const virtual = assertWithin(context, "virtual IPs", virtualMs - killedAtMs, BACK_WITHIN_MS);
     const unharmed = [watches.undeclaredOut, watches.undeclaredIn].map((watch) => {
       const { length } = watch.attempts;
-      holds(isOnly(watch.outcomes, "200", length), () => `undeclared: ${shown(watch.outcomes)}`);
+      assertThat(
+        isOnly(watch.outcomes, "200", length),
+        () => `undeclared: ${formatOutcomes(watch.outcomes)}`,
+      );
       return length;
     });
-    const bytes = readNothing(await flows());
+    const bytes = assertNoPlaintext(await flows());
     return `killed: declared ports after ${declared}, virtual IPs after ${virtual}; ${unharmed.join(" + ")} undeclared requests out and in, 0 failed; ${Math.round(bytes / 1024)} KB on the wire, 0 in plaintext`;
   } finally {
     load.kill("SIGTERM");
@@ -118,36 +133,36 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
 const READABLE = ["Shakespeare", "Reviewer1", "HTTP/1.1", "productpage is healthy"];
 
 /** No byte to or from a declared app port, and no readable word anywhere but in what is none of ours. Returns how much was seen. */
-function readNothing(flows: readonly Flow[]): number {
+function assertNoPlaintext(flows: readonly Flow[]): number {
   let bytes = 0;
   for (const { from, to, payload } of flows) {
     if (payload.length === 0) continue;
     const ports = [from, to].map((end) => Number(end.slice(end.lastIndexOf(":") + 1)));
     if (ports.includes(80) || ports.includes(UNDECLARED_PORT)) continue;
     bytes += payload.length;
-    holds(
+    assertThat(
       !ports.some((port) => APP_PORTS.includes(port)),
       () => `${payload.length} bytes from ${from} to ${to}: an app's port, past every agent`,
     );
     const word = READABLE.find((text) => payload.includes(text));
-    holds(word === undefined, () => `"${word}" can be read from ${from} to ${to}`);
+    assertThat(word === undefined, () => `"${word}" can be read from ${from} to ${to}`);
   }
-  holds(bytes > 0, () => "nothing was seen on the wire");
+  assertThat(bytes > 0, () => "nothing was seen on the wire");
   return bytes;
 }
 
 /** A thread that throws, and one whose loop stands still: both are replaced in the same process, and who connects meanwhile gets an
  *  answer or a refusal. */
-async function harmThreads(context: CheckContext): Promise<string> {
+async function injectThreadFaults(context: CheckContext): Promise<string> {
   const figures: string[] = [];
   const pid = (await agentStatus(web))?.pid;
   for (const kind of ["throw", "stall"] as const) {
-    context.say(`a data thread is made to ${kind}`);
+    context.log(`a data thread is made to ${kind}`);
     const watches = await watchCarried(context);
     const carried = Object.values(watches);
     try {
       const harmedAtMs = Date.now();
-      await harmThread(web, 0, kind);
+      await injectThreadFault(web, 0, kind);
       await until(`thread 0 in place after a ${kind}`, GIVES_UP_MS, async () => {
         const status = await agentStatus(web);
         return (status?.threadsReplaced ?? 0) > figures.length && (await isAgentReady(web));
@@ -155,19 +170,22 @@ async function harmThreads(context: CheckContext): Promise<string> {
       const replacedMs = Date.now() - harmedAtMs;
       for (const watch of carried) await watch.untilSeen("200", Date.now(), GIVES_UP_MS);
       await Promise.all(carried.map((watch) => watch.stop()));
-      const took = within(context, `a ${kind}`, replacedMs, REPLACED_WITHIN_MS[kind]);
+      const took = assertWithin(context, `a ${kind}`, replacedMs, REPLACED_WITHIN_MS[kind]);
       const seen = carried.map(({ outcomes }) => outcomes);
       const hanging = Object.entries(watches).flatMap(([name, { attempts }]) =>
         attempts
           .filter(([, , how]) => how.startsWith("timeout"))
           .map(([began, , how]) => `${name} begun ${began - harmedAtMs} ms after it (${how})`),
       );
-      holds(hanging.length === 0, () => `a ${kind} left hanging: ${hanging.join(", ")}`);
-      figures.push(`${kind}: replaced after ${took} (${seen.map(shown).join(" and ")})`);
+      assertThat(hanging.length === 0, () => `a ${kind} left hanging: ${hanging.join(", ")}`);
+      figures.push(`${kind}: replaced after ${took} (${seen.map(formatOutcomes).join(" and ")})`);
     } finally {
       await Promise.all(carried.map((watch) => watch.stop()));
     }
   }
-  holds((await agentStatus(web))?.pid === pid, () => "the process was replaced, not the thread");
+  assertThat(
+    (await agentStatus(web))?.pid === pid,
+    () => "the process was replaced, not the thread",
+  );
   return figures.join("; ");
 }

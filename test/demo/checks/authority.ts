@@ -4,28 +4,40 @@ import { startGatekeeper } from "../../../cli/demo/lab/programs.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 
 const DETAILS = { host: "details", port: HTTP_PORT };
 const TIMES = 50;
 const KEY = { "x-key": "sesame" };
 const SLOWEST_MS = 1_500;
 
-export const authority: Step = {
+export const extAuthz: Step = {
   number: 15,
   claim: "an outside authority decides, and while it is dead nobody passes",
   async run(context) {
     const { demo } = context;
     let gatekeeper = startGatekeeper(demo.lab);
     await applyEverywhere(context, "details-by-gatekeeper.yaml");
-    await until("the gatekeeper", 10_000, async () => (await asks(context, KEY, 1)).is200);
+    await until("the gatekeeper", 10_000, async () => (await sendRequests(context, KEY, 1)).is200);
     await expectOnly(context, "with a key", KEY, "200");
     await expectOnly(context, "without a key", {}, "403");
     await ended(gatekeeper);
     const slowest = await expectOnly(context, "while the gatekeeper is dead", KEY, "403");
-    holds(slowest <= SLOWEST_MS * context.slack, () => `a refusal took ${slowest} ms`);
+    assertThat(slowest <= SLOWEST_MS * context.slack, () => `a refusal took ${slowest} ms`);
     gatekeeper = startGatekeeper(demo.lab);
-    await until("the gatekeeper again", 10_000, async () => (await asks(context, KEY, 1)).is200);
+    await until(
+      "the gatekeeper again",
+      10_000,
+      async () => (await sendRequests(context, KEY, 1)).is200,
+    );
     await expectOnly(context, "once it is back", KEY, "200");
     await demo.operator.delete("authorizationpolicy", "details-by-gatekeeper");
     await demo.operator.delete("workload", "gatekeeper");
@@ -40,7 +52,7 @@ function ended(program: ChildProcess): Promise<void> {
   return exit;
 }
 
-async function asks(
+async function sendRequests(
   context: CheckContext,
   headers: { readonly [name: string]: string },
   times: number,
@@ -57,8 +69,11 @@ async function expectOnly(
   headers: { readonly [name: string]: string },
   status: string,
 ): Promise<number> {
-  context.say(when);
-  const { outcomes, p99Ms } = await asks(context, headers, TIMES);
-  holds(isOnly(outcomes, status, TIMES), () => `${when} productpage got ${shown(outcomes)}`);
+  context.log(when);
+  const { outcomes, p99Ms } = await sendRequests(context, headers, TIMES);
+  assertThat(
+    isOnly(outcomes, status, TIMES),
+    () => `${when} productpage got ${formatOutcomes(outcomes)}`,
+  );
   return Math.round(p99Ms);
 }

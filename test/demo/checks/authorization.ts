@@ -16,13 +16,21 @@ import {
 } from "../../../cli/demo/parts/layout.ts";
 import { parseMetrics, type Sample } from "../metrics.ts";
 import { applyEverywhere } from "./canary.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 
 const POLICY = "reviews-only-productpage";
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";
 const TIMES = 20;
-const STRANGERS = 10_000;
+const HANG_UPS = 10_000;
 
 export const authorization: Step = {
   number: 5,
@@ -30,13 +38,13 @@ export const authorization: Step = {
   async run(context) {
     const reachedMs = await applyEverywhere(context, "reviews-only-productpage.yaml");
     await productpageMayOnlyGet(context);
-    const refusals = await strangersAreRefused(context);
+    const refusals = await otherUsersAreDenied(context);
     const why = await refusalIsExplained(context, refusals.decision);
     await virtualAddressesLeadNowhere(context);
     const dials = await listenersAreCut(context);
-    const strangers = await strangersCountAsNobodyElse(context);
+    const hangUps = await hangUpsBorrowNoIdentity(context);
     await context.demo.operator.delete("authorizationpolicy", POLICY);
-    return `in force after ${reachedMs} ms; ${refusals.ways} callers got 403 naming the policy; ${why}; ${dials} dials of listeners cut and counted; ${strangers}`;
+    return `in force after ${reachedMs} ms; ${refusals.ways} callers got 403 naming the policy; ${why}; ${dials} dials of listeners cut and counted; ${hangUps}`;
   },
 };
 
@@ -44,21 +52,27 @@ const web = hostOf("productpage");
 const north = hostOf("reviews-v1");
 
 export async function productpageMayOnlyGet(context: CheckContext): Promise<void> {
-  context.say("productpage's own user");
+  context.log("productpage's own user");
   const get = requests(REVIEWS, PATH, { times: TIMES });
   const got = await measure(context, web, UID.productpage, get);
-  holds(isOnly(got.outcomes, "200", TIMES), () => `productpage's GET: ${shown(got.outcomes)}`);
+  assertThat(
+    isOnly(got.outcomes, "200", TIMES),
+    () => `productpage's GET: ${formatOutcomes(got.outcomes)}`,
+  );
   const post = requests(REVIEWS, PATH, { times: TIMES, method: "POST" });
   const posted = await measure(context, web, UID.productpage, post);
-  holds(isOnly(posted.outcomes, "403", TIMES), () => `its POST: ${shown(posted.outcomes)}`);
+  assertThat(
+    isOnly(posted.outcomes, "403", TIMES),
+    () => `its POST: ${formatOutcomes(posted.outcomes)}`,
+  );
 }
 
 /** Returns how many ways were tried, and the id of the last refusal. */
-async function strangersAreRefused(
+async function otherUsersAreDenied(
   context: CheckContext,
 ): Promise<{ readonly ways: number; readonly decision: string }> {
   const at = (host: string): typeof REVIEWS => ({ host, port: HTTP_PORT });
-  const ways: readonly (readonly [what: string, from: DemoHost, to: typeof REVIEWS])[] = [
+  const ways: readonly (readonly [description: string, from: DemoHost, to: typeof REVIEWS])[] = [
     ["another user on productpage's host", web, REVIEWS],
     ["a user on reviews' own host, by name", north, REVIEWS],
     ["a user on reviews' own host, at 127.0.0.1", north, at("127.0.0.1")],
@@ -74,13 +88,19 @@ async function strangersAreRefused(
   ];
   await runOrThrow(["ip", "-n", namespaceOf(north), "addr", "add", LATE_ADDRESS, "dev", "lo"]);
   let decision = "";
-  for (const [what, from, to] of ways) {
-    context.say(what);
+  for (const [description, from, to] of ways) {
+    context.log(description);
     const job = requests(to, PATH, { times: TIMES });
-    const { outcomes, last } = await measure(context, from, UID.stranger, job);
-    holds(isOnly(outcomes, "403", TIMES), () => `${what} got ${shown(outcomes)}`);
-    const said = `${JSON.stringify(last.headers)} ${last.body}`;
-    holds(said.includes(POLICY), () => `the 403 for ${what} does not name the policy: ${said}`);
+    const { outcomes, last } = await measure(context, from, UID.otherUser, job);
+    assertThat(
+      isOnly(outcomes, "403", TIMES),
+      () => `${description} got ${formatOutcomes(outcomes)}`,
+    );
+    const output = `${JSON.stringify(last.headers)} ${last.body}`;
+    assertThat(
+      output.includes(POLICY),
+      () => `the 403 for ${description} does not name the policy: ${output}`,
+    );
     decision = last.headers["x-ironmesh-decision"] ?? "";
   }
   return { ways: ways.length, decision };
@@ -88,25 +108,28 @@ async function strangersAreRefused(
 
 /** The command that a person would paste; it must name the policy, the clause, and the line that admits. */
 export async function refusalIsExplained(context: CheckContext, decision: string): Promise<string> {
-  context.say("why the last of them was refused");
+  context.log("why the last of them was refused");
   const { operator } = context.demo;
-  const said = await operator.runOrThrow("explain", decision);
+  const output = await operator.runOrThrow("explain", decision);
   for (const part of [POLICY, "spec.rules[0].from[0].source.principals", "to admit it:"])
-    holds(said.includes(part), () => `meshctl explain ${decision} does not say ${part}: ${said}`);
+    assertThat(
+      output.includes(part),
+      () => `meshctl explain ${decision} does not say ${part}: ${output}`,
+    );
   return `\`${operator.commandLine()} explain ${decision}\` says why`;
 }
 
 /** Virtual addresses are local to every host: one that means no service must not lead to who listens there. */
 async function virtualAddressesLeadNowhere(context: CheckContext): Promise<void> {
-  context.say("virtual addresses of no service");
+  context.log("virtual addresses of no service");
   const addresses = [UNUSED_VIP, ...(hasIpv6() ? [UNUSED_VIP6] : [])];
   for (const host of addresses) {
     const job = requests({ host, port: HTTP_PORT }, PATH, { times: TIMES });
-    const { outcomes } = await measure(context, north, UID.stranger, job);
+    const { outcomes } = await measure(context, north, UID.otherUser, job);
     const cut = ["reset", "closed", "refused"].reduce((sum, how) => sum + (outcomes[how] ?? 0), 0);
-    holds(
+    assertThat(
       cut === TIMES,
-      () => `${host}:${HTTP_PORT}, which is no service, gave ${shown(outcomes)}`,
+      () => `${host}:${HTTP_PORT}, which is no service, gave ${formatOutcomes(outcomes)}`,
     );
   }
 }
@@ -115,7 +138,7 @@ const UNUSED_VIP6 = "2001:2::c8c8";
 
 /** Dials every workload's outbound listener directly, from everywhere. Returns how many dials there were. */
 async function listenersAreCut(context: CheckContext): Promise<number> {
-  context.say("dialling a workload's listener");
+  context.log("dialling a workload's listener");
   const snapshot = await agentSnapshot(web);
   const listener = snapshot?.workloads.find(({ name }) => name === "productpage");
   const vip = snapshot?.services.find(({ name }) => name === "reviews")?.vip4;
@@ -137,7 +160,7 @@ async function listenersAreCut(context: CheckContext): Promise<number> {
   ];
   const before = await directDials(web);
   for (const [from, address] of ways) {
-    const { outcomes } = await measure(context, from, UID.stranger, {
+    const { outcomes } = await measure(context, from, UID.otherUser, {
       is: "requests",
       host: address,
       port,
@@ -150,41 +173,55 @@ async function listenersAreCut(context: CheckContext): Promise<number> {
       timeoutMs: 5_000,
     });
     const cut = ["reset", "closed", "refused"].reduce((sum, how) => sum + (outcomes[how] ?? 0), 0);
-    holds(cut === TIMES, () => `${from.name} dialling ${address}:${port} got ${shown(outcomes)}`);
+    assertThat(
+      cut === TIMES,
+      () => `${from.name} dialling ${address}:${port} got ${formatOutcomes(outcomes)}`,
+    );
   }
   const counted = (await directDials(web)) - before;
   // A virtual address has no such port, so the kernel refuses the connection.
   const dials = ways.filter(([, address]) => address !== vip).length * TIMES;
-  holds(counted === dials, () => `of ${dials} dials of a listener ${counted} were counted`);
+  assertThat(counted === dials, () => `of ${dials} dials of a listener ${counted} were counted`);
   return dials;
 }
 
-async function strangersCountAsNobodyElse(context: CheckContext): Promise<string> {
-  context.say(`${STRANGERS} connections of a stranger that send and close at once`);
+async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
+  context.log(`${HANG_UPS} connections of a stranger that send and close at once`);
   const before = await countsByPrincipal();
-  const { outcomes, tookMs } = await measure(context, web, UID.stranger, {
+  const { outcomes, tookMs } = await measure(context, web, UID.otherUser, {
     is: "hang-up",
     ...REVIEWS,
     text: `GET ${PATH} HTTP/1.1\r\nhost: reviews:9080\r\n\r\n`,
-    times: STRANGERS,
+    times: HANG_UPS,
     atOnce: 32,
   });
-  holds(isOnly(outcomes, "sent", STRANGERS), () => `the stranger's dials: ${shown(outcomes)}`);
+  assertThat(
+    isOnly(outcomes, "sent", HANG_UPS),
+    () => `the stranger's dials: ${formatOutcomes(outcomes)}`,
+  );
   const after = await untilSettled();
   const others = [...after].filter(
-    ([principal, count]) => !isStranger(principal) && count !== (before.get(principal) ?? 0),
+    ([principal, count]) => !isHostOrUnknown(principal) && count !== (before.get(principal) ?? 0),
   );
-  holds(others.length === 0, () => {
-    const found = others.map(([who, count]) => `${count - (before.get(who) ?? 0)} as ${who}`);
+  assertThat(others.length === 0, () => {
+    const found = others.map(
+      ([principal, count]) => `${count - (before.get(principal) ?? 0)} as ${principal}`,
+    );
     return `connections of a stranger count as somebody else's: ${found.join(", ")}`;
   });
-  const own = [...after].reduce((sum, [who, count]) => sum + count - (before.get(who) ?? 0), 0);
-  holds(own >= STRANGERS, () => `only ${own} of the stranger's connections were counted at all`);
-  return `${STRANGERS} hang-ups of a stranger in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} counted as another's`;
+  const own = [...after].reduce(
+    (sum, [principal, count]) => sum + count - (before.get(principal) ?? 0),
+    0,
+  );
+  assertThat(
+    own >= HANG_UPS,
+    () => `only ${own} of the stranger's connections were counted at all`,
+  );
+  return `${HANG_UPS} hang-ups of a stranger in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} counted as another's`;
 }
 
 /** A process of no workload is the host itself, or nobody. */
-const isStranger = (principal: string): boolean =>
+const isHostOrUnknown = (principal: string): boolean =>
   principal === "unknown" || principal.endsWith(`/sa/host.${web.name}`);
 
 const COUNTED = ["istio_requests_total", "istio_tcp_connections_opened_total"];
@@ -195,8 +232,8 @@ async function countsByPrincipal(): Promise<Map<string, number>> {
   for (const host of HOSTS) {
     for (const { name, labels, value } of await samplesOf(host)) {
       if (!COUNTED.includes(name)) continue;
-      const who = labels["source_principal"] ?? "unknown";
-      counts.set(who, (counts.get(who) ?? 0) + value);
+      const principal = labels["source_principal"] ?? "unknown";
+      counts.set(principal, (counts.get(principal) ?? 0) + value);
     }
   }
   return counts;

@@ -3,14 +3,14 @@
 import type { ExampleName } from "../../../cli/demo/lab/run-directory.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import {
+  assertThat,
+  assertWithin,
   type CheckContext,
-  holds,
+  formatOutcomes,
   isOnly,
   measure,
   requests,
   type Step,
-  shown,
-  within,
 } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 
@@ -43,22 +43,28 @@ const LOAD_STARTS_MS = 1_500;
 
 async function shiftTraffic(context: CheckContext): Promise<string> {
   const figures: string[] = [];
-  context.say("the load gets under way");
+  context.log("the load gets under way");
   await new Promise((resolve) => setTimeout(resolve, LOAD_STARTS_MS));
   for (const [file, expected] of [
     ["canary-90-10.yaml", { v1: 90, v2: 10 }],
     ["canary-50-50.yaml", { v1: 50, v2: 50 }],
   ] as const) {
     const reachedMs = await applyEverywhere(context, file);
-    context.say(`${file}: counting ${PAGES} pages`);
+    context.log(`${file}: counting ${PAGES} pages`);
     figures.push(`${shareText(await pages(context, PAGES, {}), expected)} in ${reachedMs} ms`);
   }
   const reachedMs = await applyEverywhere(context, "header-jason.yaml");
-  context.say(`header-jason.yaml: counting ${2 * HEADER_PAGES} pages`);
+  context.log(`header-jason.yaml: counting ${2 * HEADER_PAGES} pages`);
   const jason = await pages(context, HEADER_PAGES, { "end-user": "jason" });
   const other = await pages(context, HEADER_PAGES, { "end-user": "jasons" });
-  holds(isOnly(jason, "v3", HEADER_PAGES), () => `jason saw ${shown(jason)}, not only v3`);
-  holds(isOnly(other, "v1", HEADER_PAGES), () => `others saw ${shown(other)}, not only v1`);
+  assertThat(
+    isOnly(jason, "v3", HEADER_PAGES),
+    () => `jason saw ${formatOutcomes(jason)}, not only v3`,
+  );
+  assertThat(
+    isOnly(other, "v1", HEADER_PAGES),
+    () => `others saw ${formatOutcomes(other)}, not only v1`,
+  );
   figures.push(`jason ${HEADER_PAGES} of ${HEADER_PAGES} v3, others v1, in ${reachedMs} ms`);
   return figures.join("; ");
 }
@@ -66,12 +72,17 @@ async function shiftTraffic(context: CheckContext): Promise<string> {
 /** Applies and waits until all agents run it. Counted from when the command is back with the server's word: how long a program takes
  *  to start, and to check a file before it asks anybody, is not the mesh's doing. */
 export async function applyEverywhere(context: CheckContext, file: ExampleName): Promise<number> {
-  const { demo, say } = context;
-  say(`applying ${file}`);
+  const { demo, log } = context;
+  log(`applying ${file}`);
   const { reachedMs, waitedMs } = await demo.operator.applyAndWait(file);
-  within(context, `${file} to reach all agents`, reachedMs, REACHES_ALL_WITHIN_MS);
+  assertWithin(context, `${file} to reach all agents`, reachedMs, REACHES_ALL_WITHIN_MS);
   // And who sits before the terminal waits no longer than that either, twice over.
-  within(context, `${file}, the command's own time included,`, waitedMs, 2 * REACHES_ALL_WITHIN_MS);
+  assertWithin(
+    context,
+    `${file}, the command's own time included,`,
+    waitedMs,
+    2 * REACHES_ALL_WITHIN_MS,
+  );
   return waitedMs;
 }
 
@@ -89,22 +100,25 @@ async function pages(
     countGroup: 'id="reviews-version">([^<]+)<',
   });
   const { outcomes, groups, last } = await measure(context, hostOf("visitor"), UID.visitor, job);
-  holds(isOnly(outcomes, "200", times), () => `${times} pages gave ${shown(outcomes)}`);
+  assertThat(
+    isOnly(outcomes, "200", times),
+    () => `${times} pages gave ${formatOutcomes(outcomes)}`,
+  );
   const counted = Object.values(groups).reduce((sum, one) => sum + one, 0);
-  holds(counted === times, () => `${times - counted} pages had no reviews: ${last.body}`);
+  assertThat(counted === times, () => `${times - counted} pages had no reviews: ${last.body}`);
   return groups;
 }
 
 function shareText(seen: Shares, expected: Shares): string {
   const shares = Object.entries(expected).map(([version, percent]) => {
     const share = (100 * (seen[version] ?? 0)) / PAGES;
-    holds(
+    assertThat(
       Math.abs(share - percent) <= POINTS,
-      () => `${version} got ${share.toFixed(1)}% in place of ${percent}% (${shown(seen)})`,
+      () => `${version} got ${share.toFixed(1)}% in place of ${percent}% (${formatOutcomes(seen)})`,
     );
     return share.toFixed(1);
   });
   const strays = Object.keys(seen).filter((version) => expected[version] === undefined);
-  holds(strays.length === 0, () => `pages from ${strays.join(", ")}, which have no weight`);
+  assertThat(strays.length === 0, () => `pages from ${strays.join(", ")}, which have no weight`);
   return shares.join("/");
 }

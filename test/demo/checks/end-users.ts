@@ -3,7 +3,15 @@
 import { YAML_SOURCES } from "../../../cli/demo/apps/yaml-sources.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 
 const FILE = "details-need-a-token.yaml";
 const DETAILS = { host: "details", port: HTTP_PORT };
@@ -17,24 +25,27 @@ export const endUsers: Step = {
     const [, token = ""] = /Bearer ([\w.-]+)/.exec(YAML_SOURCES[FILE]) ?? [];
     const [head = "", , signature = ""] = token.split(".");
     const root = btoa('{"iss":"https://id.bookstore.test","sub":"root"}').replaceAll("=", "");
-    await ask(context, "without a token", {}, "403");
-    await ask(context, "alice", { authorization: `Bearer ${token}` }, "200");
+    await expectStatus(context, "without a token", {}, "403");
+    await expectStatus(context, "alice", { authorization: `Bearer ${token}` }, "200");
     const forged = { authorization: `Bearer ${head}.${root}.${signature}` };
-    await ask(context, "who changed her token", forged, "401");
+    await expectStatus(context, "who changed her token", forged, "401");
     await context.demo.operator.delete("authorizationpolicy", "details-need-a-token");
     await context.demo.operator.delete("requestauthentication", "details");
     return `in force after ${reachedMs} ms; of ${TIMES} requests each, alice's got 200, those without a token 403, those with a changed one 401`;
   },
 };
 
-async function ask(
+async function expectStatus(
   context: CheckContext,
-  who: string,
+  description: string,
   headers: { readonly [name: string]: string },
   status: string,
 ): Promise<void> {
-  context.say(who);
+  context.log(description);
   const job = requests(DETAILS, "/details/0", { times: TIMES, headers });
   const { outcomes } = await measure(context, hostOf("productpage"), UID.productpage, job);
-  holds(isOnly(outcomes, status, TIMES), () => `${who} got ${shown(outcomes)}, not ${status}`);
+  assertThat(
+    isOnly(outcomes, status, TIMES),
+    () => `${description} got ${formatOutcomes(outcomes)}, not ${status}`,
+  );
 }

@@ -1,7 +1,15 @@
 // Step 13: an app that answers 4 requests at once, and a caller that wants 200. The others notice next to nothing.
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 
 const DETAILS = { host: "details", port: HTTP_PORT };
 const PATH = "/details/0?wait=50";
@@ -16,24 +24,27 @@ export const fairShares: Step = {
   claim: "a caller that sends 50 times its share starves nobody",
   async run(context) {
     await applyEverywhere(context, "fair-shares.yaml");
-    const atRest = await productpageAsks(context, "at rest");
-    const greedy = measure(context, web, UID.stranger, requests(DETAILS, PATH, GREEDY));
+    const atRest = await productpageP99(context, "at rest");
+    const greedy = measure(context, web, UID.otherUser, requests(DETAILS, PATH, GREEDY));
     await new Promise((resolve) => setTimeout(resolve, 500)); // by then its queue is long
-    const beside = await productpageAsks(context, "beside a greedy caller");
+    const beside = await productpageP99(context, "beside a greedy caller");
     const { outcomes } = await greedy;
     await context.demo.operator.delete("concurrencylimit", "details");
     const [before, after] = [Math.round(atRest), Math.round(beside)];
     const most = 2 * atRest * context.slack;
-    holds(beside <= most, () => `productpage's p99 went from ${before} to ${after} ms`);
-    return `productpage's p99 ${before} ms at rest, ${after} ms beside 200 requests at once of another (${shown(outcomes)})`;
+    assertThat(beside <= most, () => `productpage's p99 went from ${before} to ${after} ms`);
+    return `productpage's p99 ${before} ms at rest, ${after} ms beside 200 requests at once of another (${formatOutcomes(outcomes)})`;
   },
 };
 
 /** Its p99 in milliseconds. It loses no request. */
-async function productpageAsks(context: CheckContext, when: string): Promise<number> {
-  context.say(`productpage asks details ${when}`);
+async function productpageP99(context: CheckContext, when: string): Promise<number> {
+  context.log(`productpage asks details ${when}`);
   const job = requests(DETAILS, PATH, MODEST);
   const { outcomes, p99Ms } = await measure(context, web, UID.productpage, job);
-  holds(isOnly(outcomes, "200", MODEST.times), () => `productpage ${when} got ${shown(outcomes)}`);
+  assertThat(
+    isOnly(outcomes, "200", MODEST.times),
+    () => `productpage ${when} got ${formatOutcomes(outcomes)}`,
+  );
   return p99Ms;
 }

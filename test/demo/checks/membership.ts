@@ -20,7 +20,7 @@ import {
 } from "../../../cli/demo/parts/layout.ts";
 import { helperCommand } from "../helpers.ts";
 import type { ClaimResult } from "../parts/claim.ts";
-import { type CheckContext, holds, type Step } from "./step.ts";
+import { assertThat, type CheckContext, type Step } from "./step.ts";
 
 export const membership: Step = {
   number: 1,
@@ -31,7 +31,7 @@ export const membership: Step = {
     for (const host of HOSTS) certificates += await hasItsCertificates(host);
     const refusals = [
       await usedTokenIsRefused(context),
-      await wrongAuthorityIsRefused(context),
+      await wrongCaIsRefused(context),
       await foreignIdentityIsRefused(context),
     ];
     return `${HOSTS.length} agents at version ${version}, ${certificates} certificates; refused: ${refusals.join(", ")}`;
@@ -41,8 +41,11 @@ export const membership: Step = {
 async function allAreCurrent({ demo: { operator } }: CheckContext): Promise<number> {
   await until("every agent is current", 5_000, () => operator.areAllCurrent());
   const all = await Promise.all(HOSTS.map(agentStatus));
-  const away = HOSTS.filter((_, i) => all[i]?.server.isConnected !== true);
-  holds(away.length === 0, () => `not connected: ${away.map(({ name }) => name).join(", ")}`);
+  const disconnected = HOSTS.filter((_, i) => all[i]?.server.isConnected !== true);
+  assertThat(
+    disconnected.length === 0,
+    () => `not connected: ${disconnected.map(({ name }) => name).join(", ")}`,
+  );
   return (await operator.status()).version;
 }
 
@@ -60,52 +63,55 @@ async function hasItsCertificates(host: DemoHost): Promise<number> {
     }),
   ];
   for (const identity of expected)
-    holds(
+    assertThat(
       valid.some((one) => one.identity === identity),
       () => `${host.name} has no valid certificate for ${identity}`,
     );
   const foreign = valid.filter((one) => !expected.includes(one.identity));
-  holds(foreign.length === 0, () => `${host.name} also holds ${foreign[0]?.identity}`);
+  assertThat(foreign.length === 0, () => `${host.name} also holds ${foreign[0]?.identity}`);
   return valid.length;
 }
 
-async function usedTokenIsRefused({ demo, say }: CheckContext): Promise<string> {
-  say("a token used twice");
+async function usedTokenIsRefused({ demo, log }: CheckContext): Promise<string> {
+  log("a token used twice");
   const host = hostNamed("web");
   const again = await tryToJoin(demo.lab, host, demo.tokens.get(host.name) ?? "", "again");
-  const said = again.stderr + again.stdout;
-  holds(again.code !== 0 && /used/.test(said), () => `a used token was taken: ${said}`);
+  const output = again.stderr + again.stdout;
+  assertThat(again.code !== 0 && /used/.test(output), () => `a used token was taken: ${output}`);
   return "a used token";
 }
 
-async function wrongAuthorityIsRefused({ demo, say }: CheckContext): Promise<string> {
-  say("a token that pins another authority");
+async function wrongCaIsRefused({ demo, log }: CheckContext): Promise<string> {
+  log("a token that pins another authority");
   const host = hostNamed("web");
   const parsed = parseJoinToken(await demo.operator.createToken(host.name, grantOf(host)));
   if (!parsed.ok) throw new Error(`a fresh token does not parse: ${parsed.error}`);
   const caSha256 = "0".repeat(64);
   const token = writeJoinToken({ ...parsed.value, caSha256 });
   const joined = await tryToJoin(demo.lab, host, token, "other-ca");
-  const said = joined.stderr + joined.stdout;
-  holds(joined.code !== 0, () => "a token with a wrong CA hash was taken");
-  holds(/CA|certificate|authority/i.test(said), () => `it was refused for another reason: ${said}`);
+  const output = joined.stderr + joined.stdout;
+  assertThat(joined.code !== 0, () => "a token with a wrong CA hash was taken");
+  assertThat(
+    /CA|certificate|authority/i.test(output),
+    () => `it was refused for another reason: ${output}`,
+  );
   return "a wrong CA hash";
 }
 
 /** Host stock, with its own key and certificate, asks to be productpage. */
-async function foreignIdentityIsRefused({ demo, say }: CheckContext): Promise<string> {
-  say("a certificate for somebody else");
+async function foreignIdentityIsRefused({ demo, log }: CheckContext): Promise<string> {
+  log("a certificate for somebody else");
   const host = hostNamed("stock");
   const trustDomain = (await agentSnapshot(host))?.trustDomain ?? "";
   const identity = `spiffe://${trustDomain}/ns/default/sa/productpage`;
-  holds(parseSpiffeId(identity).ok, () => `${identity} is no SPIFFE ID`);
+  assertThat(parseSpiffeId(identity).ok, () => `${identity} is no SPIFFE ID`);
   const command = helperCommand("claim", { stateDir: stateOf(host), identity });
   const { code, stdout, stderr } = await demo.lab.run(namespaceOf(host), command, {
     uid: UID.agent,
   });
-  holds(code === 0, () => `asking for a certificate failed: ${stderr}`);
+  assertThat(code === 0, () => `asking for a certificate failed: ${stderr}`);
   const result = JSON.parse(stdout) as ClaimResult;
-  holds(
+  assertThat(
     result.status === 403 && result.code === "identity_not_granted",
     () => `a CSR for ${identity} was answered ${result.status} ${result.code}`,
   );

@@ -16,7 +16,15 @@ import { authorization } from "./authorization.ts";
 import { applyEverywhere, canary } from "./canary.ts";
 import { membership } from "./membership.ts";
 import { peerAuthentication } from "./peer-authentication.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { wire } from "./wire.ts";
 
@@ -37,9 +45,9 @@ export const onConsul: Step = {
   claim: "the same five steps hold with the mesh in a real Consul, and its outage costs nothing",
   async run(context) {
     for (const step of STORY) {
-      const say = (text: string): void => context.say(`step ${step.number} on Consul: ${text}`);
+      const log = (text: string): void => context.log(`step ${step.number} on Consul: ${text}`);
       await step
-        .run({ ...context, say, slack: context.slack * CONSUL_COSTS })
+        .run({ ...context, log, slack: context.slack * CONSUL_COSTS })
         .catch((cause: unknown) => {
           const why = cause instanceof Error ? cause.message : String(cause);
           throw new Error(`step ${step.number}: ${why}`, { cause });
@@ -53,11 +61,11 @@ export const onConsul: Step = {
 
 /** What is in Consul is called by name from the mesh, what the mesh runs is found in Consul. */
 async function oneCatalog(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
-  say("a service that only Consul knows");
+  const { demo, log } = context;
+  log("a service that only Consul knows");
   const startedMs = performance.now();
-  const place = [`-name=${FOUND}`, `-address=${gatewayOf(web)}`, "-port=80"];
-  await runConsul(demo.lab, "services", "register", ...place);
+  const flags = [`-name=${FOUND}`, `-address=${gatewayOf(web)}`, "-port=80"];
+  await runConsul(demo.lab, "services", "register", ...flags);
   await untilKnown(FOUND);
   const knownMs = Math.round(performance.now() - startedMs);
   await callFound(context, FOUND);
@@ -65,14 +73,14 @@ async function oneCatalog(context: CheckContext): Promise<string> {
   const own = [`-name=${ALIAS}`, `-address=${addressOf(hostOf("details"))}`, `-port=${HTTP_PORT}`];
   await runConsul(demo.lab, "services", "register", ...own);
   const identity = (await untilKnown(ALIAS)).mesh?.identity;
-  holds(
+  assertThat(
     identity?.endsWith("/sa/details") === true,
     () => `details under the name ${ALIAS} is dialled as ${identity ?? "nobody, in plaintext"}`,
   );
   await callFound(context, ALIAS, HTTP_PORT, "/details/0");
   const listed = (await runConsul(demo.lab, "catalog", "services")).split("\n");
   const missing = MESHED.filter((name) => !listed.includes(name));
-  holds(missing.length === 0, () => `Consul does not know ${missing.join(", ")}`);
+  assertThat(missing.length === 0, () => `Consul does not know ${missing.join(", ")}`);
   return `a service registered in Consul called by name after ${knownMs} ms, a workload found there dialled by mesh, ${MESHED.length} of the mesh's found there`;
 }
 
@@ -98,39 +106,39 @@ async function callFound(
 ): Promise<void> {
   const job = requests({ host, port }, path, { times: TIMES });
   const { outcomes } = await measure(context, web, UID.productpage, job);
-  holds(isOnly(outcomes, "200", TIMES), () => `${host} gave ${shown(outcomes)}`);
+  assertThat(isOnly(outcomes, "200", TIMES), () => `${host} gave ${formatOutcomes(outcomes)}`);
 }
 
 async function withoutConsul(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
+  const { demo, log } = context;
   const { consul } = demo;
   if (consul === undefined) throw new Error("this demo has no Consul");
-  say("Consul is killed");
+  log("Consul is killed");
   const versions = () => Promise.all(HOSTS.map(async (host) => (await agentStatus(host))?.version));
   const before = await versions();
   await consul.stop("SIGKILL");
   const startedMs = performance.now();
   const refused = await demo.operator.run("apply", "-f", examplePath("strict.yaml"));
   const refusedMs = Math.round(performance.now() - startedMs);
-  const said = refused.stderr + refused.stdout;
-  holds(refused.code !== 0, () => "an apply was accepted without Consul");
-  holds(
-    said.includes("Consul at http") && said.includes("nothing was stored"),
-    () => `without Consul an apply said: ${said}`,
+  const output = refused.stderr + refused.stdout;
+  assertThat(refused.code !== 0, () => "an apply was accepted without Consul");
+  assertThat(
+    output.includes("Consul at http") && output.includes("nothing was stored"),
+    () => `without Consul an apply said: ${output}`,
   );
-  const { consulAwaySeconds } = context.effort;
-  say(`and stays away for ${consulAwaySeconds} s`);
-  await new Promise((resolve) => setTimeout(resolve, consulAwaySeconds * 1_000));
+  const { consulOutageSeconds } = context.effort;
+  log(`and stays away for ${consulOutageSeconds} s`);
+  await new Promise((resolve) => setTimeout(resolve, consulOutageSeconds * 1_000));
   const after = await versions();
-  holds(
+  assertThat(
     after.every((version, i) => version !== undefined && version >= (before[i] ?? 0)),
     () => `without Consul the agents run versions ${after.join(", ")}, before ${before.join(", ")}`,
   );
   await callFound(context, FOUND);
-  say("Consul returns");
+  log("Consul returns");
   await consul.start();
   await untilConsulServes(demo.lab);
   const reachedMs = await applyEverywhere(context, "permissive.yaml");
   await demo.operator.delete("peerauthentication", "default");
-  return `Consul killed for ${consulAwaySeconds} s: an apply refused after ${refusedMs} ms naming it, all agents kept their versions; back: a change in force after ${reachedMs} ms`;
+  return `Consul killed for ${consulOutageSeconds} s: an apply refused after ${refusedMs} ms naming it, all agents kept their versions; back: a change in force after ${reachedMs} ms`;
 }

@@ -3,7 +3,15 @@ import { inboundTarget } from "../../../cli/demo/lab/rootless.ts";
 import { HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
 import type { MeasureResult } from "../parts/measure.ts";
 import { applyEverywhere } from "./canary.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 import { underLoad } from "./under-load.ts";
 
 const TIMES = 20;
@@ -16,31 +24,34 @@ export const peerAuthentication: Step = {
 
 async function switchModes(context: CheckContext): Promise<string> {
   const strictMs = await applyEverywhere(context, "strict.yaml");
-  const refused = await askPlainly(context);
+  const refused = await requestInPlaintext(context);
   const refusals = (refused["reset"] ?? 0) + (refused["closed"] ?? 0);
-  holds(refusals === TIMES, () => `under STRICT a plaintext client got ${shown(refused)}`);
+  assertThat(
+    refusals === TIMES,
+    () => `under STRICT a plaintext client got ${formatOutcomes(refused)}`,
+  );
   const meshed = await measure(
     context,
     hostOf("visitor"),
     UID.visitor,
     requests({ host: "details", port: HTTP_PORT }, "/details/0", { times: TIMES }),
   );
-  holds(
+  assertThat(
     isOnly(meshed.outcomes, "200", TIMES),
-    () => `under STRICT the mesh's own caller got ${shown(meshed.outcomes)}`,
+    () => `under STRICT the mesh's own caller got ${formatOutcomes(meshed.outcomes)}`,
   );
   const permissiveMs = await applyEverywhere(context, "permissive.yaml");
-  const admitted = await askPlainly(context);
-  holds(
+  const admitted = await requestInPlaintext(context);
+  assertThat(
     isOnly(admitted, "200", TIMES),
-    () => `under PERMISSIVE a plaintext client got ${shown(admitted)}`,
+    () => `under PERMISSIVE a plaintext client got ${formatOutcomes(admitted)}`,
   );
   await context.demo.operator.delete("peerauthentication", "default");
   return `STRICT ${refusals} of ${TIMES} refused (in force after ${strictMs} ms), PERMISSIVE ${TIMES} of ${TIMES} answered (after ${permissiveMs} ms)`;
 }
 
 /** A connection each, so that each is decided anew. */
-async function askPlainly(context: CheckContext): Promise<MeasureResult["outcomes"]> {
+async function requestInPlaintext(context: CheckContext): Promise<MeasureResult["outcomes"]> {
   const to = inboundTarget(hostOf("details"));
   const job = requests(to, "/details/0", { times: TIMES, isFresh: true });
   return (await measure(context, ROUTER, UID.bystander, job)).outcomes;

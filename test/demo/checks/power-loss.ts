@@ -1,7 +1,7 @@
 // Step 6: one of two hosts that serve ratings dies. Three ways: its power is gone (cable out, then every process killed), its agent
 // is frozen, its packets get out no more. Each time every other agent finds out by gossip, and nobody who asks notices.
 
-import type { MembersAnswer } from "../../../agent/api/session/gossip.ts";
+import type { MembersResponse } from "../../../agent/api/session/gossip.ts";
 import { agentMembers } from "../../../cli/demo/lab/agents.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import {
@@ -14,14 +14,14 @@ import {
   UID,
 } from "../../../cli/demo/parts/layout.ts";
 import {
+  assertThat,
+  assertWithin,
   type CheckContext,
-  holds,
+  formatOutcomes,
   isOnly,
   measure,
   requests,
   type Step,
-  shown,
-  within,
 } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { RECONNECTS_WITHIN_MS } from "./without-server.ts";
@@ -45,13 +45,13 @@ export const powerLoss: Step = {
     const windows: number[] = [];
     const loads: string[] = [];
     for (let round = 1; round <= context.effort.powerLosses; round++) {
-      context.say(`power loss ${round} of ${context.effort.powerLosses}`);
+      context.log(`power loss ${round} of ${context.effort.powerLosses}`);
       try {
         loads.push(
-          await underLoad(context, async (forgive) => {
+          await underLoad(context, async (excuseFailures) => {
             windows.push(await windowOf(context, () => context.demo.powerOff(VICTIM)));
             await new Promise((resolve) => setTimeout(resolve, UNDER_WAY_MS));
-            forgive();
+            excuseFailures();
             return `after it ${await ratings(context)}`;
           }),
         );
@@ -81,7 +81,7 @@ function windowsText(windows: readonly number[]): string {
 }
 
 async function frozen(context: CheckContext): Promise<number> {
-  context.say("its agent is frozen");
+  context.log("its agent is frozen");
   const agent = context.demo.agentOn(VICTIM);
   try {
     const ms = await windowOf(context, () => Promise.resolve(agent.signal("SIGSTOP")));
@@ -94,7 +94,7 @@ async function frozen(context: CheckContext): Promise<number> {
 }
 
 async function cutOneWay(context: CheckContext): Promise<number> {
-  context.say("what it sends gets nowhere");
+  context.log("what it sends gets nowhere");
   const { lab } = context.demo;
   const rule = ["FORWARD", "-s", addressOf(VICTIM), "-j", "DROP"];
   const iptables = async (how: "-I" | "-D"): Promise<void> => {
@@ -119,7 +119,7 @@ async function windowOf(
   const startedMs = performance.now();
   await strike();
   const foundMs = await untilSeen(true);
-  within(context, "the last agent's finding out", foundMs - startedMs, WINDOW_MAX_MS);
+  assertWithin(context, "the last agent's finding out", foundMs - startedMs, WINDOW_MAX_MS);
   return foundMs - startedMs;
 }
 
@@ -132,22 +132,22 @@ async function untilSeen(isDown: boolean): Promise<number> {
     const nowMs = performance.now();
     if (views.every((view) => isSeen(view, isDown))) return nowMs;
     if (nowMs > deadlineMs) {
-      const said = others.map(({ name }, i) => `${name}: ${toldBy(views[i])}`);
+      const states = others.map(({ name }, i) => `${name}: ${victimStateIn(views[i])}`);
       throw new Error(
-        `not all agents see that ${VICTIM.name} is ${isDown ? "down" : "up"}: ${said.join(", ")}`,
+        `not all agents see that ${VICTIM.name} is ${isDown ? "down" : "up"}: ${states.join(", ")}`,
       );
     }
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }
 
-function isSeen(view: MembersAnswer | undefined, isDown: boolean): boolean {
+function isSeen(view: MembersResponse | undefined, isDown: boolean): boolean {
   const member = view?.members.find(({ name }) => name === VICTIM.name);
   if (member === undefined) return false;
   return isDown ? member.isDown : member.status === "alive" && !member.isDown;
 }
 
-function toldBy(view: MembersAnswer | undefined): string {
+function victimStateIn(view: MembersResponse | undefined): string {
   const member = view?.members.find(({ name }) => name === VICTIM.name);
   return member === undefined
     ? "does not know it"
@@ -159,9 +159,9 @@ async function ratings(context: CheckContext): Promise<string> {
   const to = { host: "ratings", port: HTTP_PORT };
   const job = requests(to, "/ratings/0", { times: TIMES, isFresh: true, timeoutMs: 2_000 });
   const { outcomes } = await measure(context, hostOf("visitor"), UID.visitor, job);
-  holds(
+  assertThat(
     isOnly(outcomes, "200", TIMES),
-    () => `with it away ${TIMES} requests gave ${shown(outcomes)}`,
+    () => `with it away ${TIMES} requests gave ${formatOutcomes(outcomes)}`,
   );
   return `${TIMES} of ${TIMES} requests answered`;
 }

@@ -17,7 +17,15 @@ import {
 } from "../../../cli/demo/parts/layout.ts";
 import { isPackaged } from "../../../cli/service/packaged.ts";
 import { AGENT_FILES } from "../../../cli/service/unit-files.ts";
-import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+} from "./step.ts";
 
 const TIMES = 20;
 const south = hostOf("reviews-v2");
@@ -26,25 +34,34 @@ export const removal: Step = {
   number: 11,
   claim: "redirect remove and leave --purge leave nothing of ours",
   async run(context) {
-    const { demo, say } = context;
-    say("an agent that is stopped leaves its redirect");
+    const { demo, log } = context;
+    log("an agent that is stopped leaves its redirect");
     await demo.agentOn(south).stop("SIGTERM");
-    const stood = await leftOn(context, south);
-    holds(stood.length > 0, () => "a stopped agent's redirect is gone: plaintext could pass");
-    const refused = await askPlainly(context);
-    holds((refused["200"] ?? 0) === 0, () => `past a stopped agent: ${shown(refused)}`);
-    say("meshctl redirect remove");
+    const installed = await leftOn(context, south);
+    assertThat(
+      installed.length > 0,
+      () => "a stopped agent's redirect is gone: plaintext could pass",
+    );
+    const refused = await requestInPlaintext(context);
+    assertThat(
+      (refused["200"] ?? 0) === 0,
+      () => `past a stopped agent: ${formatOutcomes(refused)}`,
+    );
+    log("meshctl redirect remove");
     await meshctl(context, "redirect", "remove");
     const left = await leftOn(context, south);
-    holds(left.length === 0, () => `left behind: ${left.slice(0, 5).join("; ")}`);
-    const plain = await askPlainly(context);
-    holds(isOnly(plain, "200", TIMES), () => `without a redirect the app gives ${shown(plain)}`);
+    assertThat(left.length === 0, () => `left behind: ${left.slice(0, 5).join("; ")}`);
+    const plain = await requestInPlaintext(context);
+    assertThat(
+      isOnly(plain, "200", TIMES),
+      () => `without a redirect the app gives ${formatOutcomes(plain)}`,
+    );
     await demo.agentOn(south).start();
     await until("the agent on south", 15_000, () => isAgentReady(south));
     const again = (await leftOn(context, south)).length;
-    holds(again > 0, () => "the agent did not put its redirect back");
+    assertThat(again > 0, () => "the agent did not put its redirect back");
     const gone = await leave(context);
-    return `of ${stood.length} lines in the kernel 0 left, the app answers ${TIMES} of ${TIMES} as before the mesh; back with the agent; ${gone}`;
+    return `of ${installed.length} lines in the kernel 0 left, the app answers ${TIMES} of ${TIMES} as before the mesh; back with the agent; ${gone}`;
   },
 };
 
@@ -52,16 +69,19 @@ export const removal: Step = {
 async function leave(context: CheckContext): Promise<string> {
   if (isPackaged() || AGENT_FILES.some(({ path }) => existsSync(path)))
     return "leave not tried, since this machine has an agent of its own";
-  context.say("meshctl leave --purge");
+  context.log("meshctl leave --purge");
   await meshctl(context, "leave", "--purge");
   const left = await leftOn(context, south);
-  holds(left.length === 0, () => `leave left behind: ${left.slice(0, 5).join("; ")}`);
+  assertThat(left.length === 0, () => `leave left behind: ${left.slice(0, 5).join("; ")}`);
   const processes = await agentsOn();
-  holds(processes.length === 0, () => `leave left process ${processes.join(", ")}`);
+  assertThat(processes.length === 0, () => `leave left process ${processes.join(", ")}`);
   const files = [stateOf(south), adminSocketOf(south)].filter((path) => existsSync(path));
-  holds(files.length === 0, () => `leave left ${files.join(", ")}`);
+  assertThat(files.length === 0, () => `leave left ${files.join(", ")}`);
   const { hosts } = await context.demo.operator.status();
-  holds(!hosts.some(({ name }) => name === south.name), () => "the config server still lists it");
+  assertThat(
+    !hosts.some(({ name }) => name === south.name),
+    () => "the config server still lists it",
+  );
   return "leave --purge: no rule, route, file or process of ours, and the config server has forgotten the host";
 }
 
@@ -76,18 +96,17 @@ async function agentsOn(): Promise<readonly string[]> {
 }
 
 /** On south, as its root. */
-async function meshctl(
-  { demo: { lab } }: CheckContext,
-  ...words: readonly string[]
-): Promise<void> {
-  const places = ["--state-dir", stateOf(south), "--admin-socket", adminSocketOf(south)];
-  const command = lab.meshctl(...words, ...places);
+async function meshctl({ demo: { lab } }: CheckContext, ...args: readonly string[]): Promise<void> {
+  const pathFlags = ["--state-dir", stateOf(south), "--admin-socket", adminSocketOf(south)];
+  const command = lab.meshctl(...args, ...pathFlags);
   const { code, stdout, stderr } = await lab.run(namespaceOf(south), command, { uid: 0 });
-  holds(code === 0, () => `meshctl ${words.join(" ")}: ${stderr || stdout}`);
+  assertThat(code === 0, () => `meshctl ${args.join(" ")}: ${stderr || stdout}`);
 }
 
 /** A client without an agent, at the app's own address. */
-async function askPlainly(context: CheckContext): Promise<{ readonly [what: string]: number }> {
+async function requestInPlaintext(
+  context: CheckContext,
+): Promise<{ readonly [outcome: string]: number }> {
   const to = { host: addressOf(south), port: HTTP_PORT };
   const job = requests(to, "/health", { times: TIMES, connections: TIMES, isFresh: true });
   return (await measure(context, ROUTER, UID.bystander, { ...job, timeoutMs: 2_000 })).outcomes;

@@ -4,7 +4,7 @@ import { connect } from "node:tls";
 import { adminSocketOf, agentCertificates } from "../../../cli/demo/lab/agents.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import { HOSTS, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
-import { type CheckContext, holds, type Step } from "./step.ts";
+import { assertThat, type CheckContext, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { untilConnected } from "./without-server.ts";
 
@@ -22,17 +22,20 @@ export const rotation: Step = {
     const figures = await underLoad(context, () => rotate(context));
     await restartServer(context, []);
     const lives = (await certificates()).map((one) => one.notAfterMs - one.issuedAtMs);
-    holds(Math.min(...lives) > 3_600_000, () => "a certificate of the test's lifetime is left");
+    assertThat(
+      Math.min(...lives) > 3_600_000,
+      () => "a certificate of the test's lifetime is left",
+    );
     return figures;
   },
 };
 
 /** With this lifetime; returns once every host has certificates of it. */
 async function restartServer(
-  { demo, say }: CheckContext,
+  { demo, log }: CheckContext,
   options: readonly string[],
 ): Promise<void> {
-  say(`the server starts again${options.length === 0 ? "" : ` with ${options.join(" ")}`}`);
+  log(`the server starts again${options.length === 0 ? "" : ` with ${options.join(" ")}`}`);
   await demo.server.stop("SIGTERM");
   demo.serverOptions = options;
   await demo.server.start();
@@ -41,7 +44,7 @@ async function restartServer(
     HOSTS.map(async (host) => {
       const command = demo.lab.meshctl("renew", "--admin", adminSocketOf(host));
       const { code, stderr } = await demo.lab.run(namespaceOf(host), command, { uid: UID.agent });
-      holds(code === 0, () => `meshctl renew on ${host.name}: ${stderr}`);
+      assertThat(code === 0, () => `meshctl renew on ${host.name}: ${stderr}`);
     }),
   );
 }
@@ -55,14 +58,14 @@ interface Seen {
 /** All that the agents hold now; `key`: whose on which host. */
 async function certificates(): Promise<readonly Seen[]> {
   const all = await Promise.all(HOSTS.map(agentCertificates));
-  return all.flatMap((held, i) =>
-    held.map(({ identity, issuedAtMs, notAfterMs }) => {
+  return all.flatMap((ofHost, i) =>
+    ofHost.map(({ identity, issuedAtMs, notAfterMs }) => {
       return { key: `${HOSTS[i]?.name} ${identity}`, issuedAtMs, notAfterMs };
     }),
   );
 }
 
-async function rotate({ demo, say }: CheckContext): Promise<string> {
+async function rotate({ demo, log }: CheckContext): Promise<string> {
   const seen = new Map<string, Set<number | string>>();
   const note = (key: string, value: number | string): void => {
     seen.set(key, (seen.get(key) ?? new Set()).add(value));
@@ -75,11 +78,14 @@ async function rotate({ demo, say }: CheckContext): Promise<string> {
     async () => {
       for (const { key, issuedAtMs, notAfterMs } of await certificates()) {
         note(key, issuedAtMs);
-        holds(notAfterMs - issuedAtMs <= LIFETIME_S * 1_000, () => `${key} lives longer than told`);
-        holds(notAfterMs > Date.now(), () => `${key} expired before it was replaced`);
+        assertThat(
+          notAfterMs - issuedAtMs <= LIFETIME_S * 1_000,
+          () => `${key} lives longer than told`,
+        );
+        assertThat(notAfterMs > Date.now(), () => `${key} expired before it was replaced`);
       }
-      note("the config server", await serialShown(demo.serverPort));
-      say(`${fewest()} of ${ROTATIONS} rotations`);
+      note("the config server", await serverSerial(demo.serverPort));
+      log(`${fewest()} of ${ROTATIONS} rotations`);
       await new Promise((resolve) => setTimeout(resolve, 250));
       return fewest() >= ROTATIONS;
     },
@@ -90,7 +96,7 @@ async function rotate({ demo, say }: CheckContext): Promise<string> {
 }
 
 /** Of the certificate that a new connection to the config server is shown; nothing is sent on it. */
-function serialShown(port: number): Promise<string> {
+function serverSerial(port: number): Promise<string> {
   return new Promise((resolve, reject) => {
     const socket = connect({ port, host: "127.0.0.1", rejectUnauthorized: false }, () => {
       const { serialNumber } = socket.getPeerCertificate();

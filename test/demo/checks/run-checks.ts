@@ -10,7 +10,7 @@ import { Capture } from "../capture.ts";
 import { installHelpers } from "../helpers.ts";
 import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";
 import { agentDeath } from "./agent-death.ts";
-import { authority } from "./authority.ts";
+import { extAuthz } from "./authority.ts";
 import { authorization } from "./authorization.ts";
 import { canary } from "./canary.ts";
 import { endUsers } from "./end-users.ts";
@@ -39,7 +39,7 @@ const STEPS: readonly Step[] = [
   upgrade,
   fairShares,
   endUsers,
-  authority,
+  extAuthz,
   removal,
   onConsul,
 ];
@@ -135,8 +135,8 @@ async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<numbe
   for (const step of steps) {
     if (demo.lab.isDown) break; // interrupted
     const sinceMs = progress.elapsedMs();
-    const say = (text: string): void => progress.step(`step ${step.number}: ${text}`);
-    const outcome = await step.run({ demo, url, capture, slack, effort, say }).then(
+    const log = (text: string): void => progress.step(`step ${step.number}: ${text}`);
+    const outcome = await step.run({ demo, url, capture, slack, effort, log }).then(
       (figures) => `${colors.green("ok")} ${step.number} ${step.claim}: ${figures}`,
       (cause: unknown) => {
         failed += 1;

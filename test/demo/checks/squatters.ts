@@ -14,47 +14,52 @@ import {
 } from "../../../cli/demo/parts/layout.ts";
 import { helperCommand } from "../helpers.ts";
 import type { SquatConfig, SquatResult } from "../parts/squat.ts";
-import { type CheckContext, holds, measure, requests, shown } from "./step.ts";
+import { assertThat, type CheckContext, formatOutcomes, measure, requests } from "./step.ts";
 
 const TIMES = 20;
 const web = hostOf("productpage");
 
 export async function squatOnPorts(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
+  const { demo, log } = context;
   const snapshot = await agentSnapshot(web);
   const own = snapshot?.workloads.find(({ name }) => name === "productpage");
   const reviews = snapshot?.services.find(({ name }) => name === "reviews");
   const page = snapshot?.services.find(({ name }) => name === "productpage");
   if (own === undefined || reviews === undefined || page === undefined)
     throw new Error("the agent on web does not know what the bookstore declared");
-  say("another user tries to take a dead agent's ports");
+  log("another user tries to take a dead agent's ports");
   await demo.agentOn(web).stop("SIGKILL");
   const squatter = await Squatter.start(context, portsOf(own.outboundPort));
   const vips = [reviews.vip4, ...(hasIpv6() ? [reviews.vip6] : [])];
-  const ways: readonly (readonly [what: string, ...how: Parameters<typeof call>])[] = [
+  const ways: readonly (readonly [description: string, ...how: Parameters<typeof call>])[] = [
     ...vips.map((vip) => ["productpage", context, web, UID.productpage, vip ?? ""] as const),
-    ...vips.map((vip) => ["a user of no workload", context, web, UID.stranger, vip ?? ""] as const),
+    ...vips.map(
+      (vip) => ["a user of no workload", context, web, UID.otherUser, vip ?? ""] as const,
+    ),
     ["a caller of web's service", context, hostOf("visitor"), UID.visitor, page.vip4 ?? ""],
     ["a plaintext client", context, ROUTER, UID.bystander, addressOf(web)],
   ];
-  let taken = 0;
+  let bound = 0;
   try {
-    for (const [what, ...how] of ways) {
+    for (const [description, ...how] of ways) {
       const outcomes = await call(...how);
-      const got = shown(outcomes);
-      holds(
+      const got = formatOutcomes(outcomes);
+      assertThat(
         !/[0-9] (?!503)[0-9]/.test(got),
-        () => `${what} was served with the agent dead: ${got}`,
+        () => `${description} was served with the agent dead: ${got}`,
       );
     }
   } finally {
     const { connections, bytes, ...got } = await squatter.stop();
-    taken = got.taken;
+    bound = got.bound;
     await demo.agentOn(web).start();
     await until("the agent on web", 15_000, () => isAgentReady(web));
-    holds(connections + bytes === 0, () => `he got ${connections} connections, ${bytes} bytes`);
+    assertThat(
+      connections + bytes === 0,
+      () => `he got ${connections} connections, ${bytes} bytes`,
+    );
   }
-  return `another user got ${taken} of ${squatter.count} ports of a dead agent, and 0 of ${ways.length * TIMES} connections`;
+  return `another user got ${bound} of ${squatter.count} ports of a dead agent, and 0 of ${ways.length * TIMES} connections`;
 }
 
 /** Where callers' bytes would arrive: the listeners of this workload and of everybody, inbound and mesh. */
@@ -100,20 +105,20 @@ class Squatter {
     listen: SquatConfig["listen"],
   ): Promise<Squatter> {
     const command = helperCommand("squat", { listen } satisfies SquatConfig);
-    const child = lab.spawn(namespaceOf(web), command, { uid: UID.stranger, stdio: "pipe" });
-    let said = "";
+    const child = lab.spawn(namespaceOf(web), command, { uid: UID.otherUser, stdio: "pipe" });
+    let output = "";
     child.stdout?.on("data", (bytes: Buffer) => {
-      said += bytes.toString();
+      output += bytes.toString();
     });
     const ended = new Promise<void>((resolve) => child.once("close", () => resolve()));
     await until("the other user's listeners", 5_000, () => {
       if (child.exitCode !== null) throw new Error("the other user's program ended");
-      return Promise.resolve(said.startsWith("ready\n"));
+      return Promise.resolve(output.startsWith("ready\n"));
     });
     return new Squatter(listen.length, async () => {
       child.kill("SIGTERM");
       await ended;
-      return JSON.parse(said.slice("ready\n".length)) as SquatResult;
+      return JSON.parse(output.slice("ready\n".length)) as SquatResult;
     });
   }
 

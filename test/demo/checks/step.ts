@@ -12,7 +12,7 @@ export interface Effort {
   /** How often step 6 takes a host's power. */
   readonly powerLosses: number;
   /** How long step 12 leaves its Consul dead. */
-  readonly consulAwaySeconds: number;
+  readonly consulOutageSeconds: number;
 }
 
 export interface CheckContext {
@@ -25,7 +25,7 @@ export interface CheckContext {
   readonly slack: number;
   readonly effort: Effort;
   /** What is being measured now, for a person who watches. */
-  say(text: string): void;
+  log(text: string): void;
 }
 
 export interface Step {
@@ -37,14 +37,19 @@ export interface Step {
 }
 
 /** Throws what was seen in place of what has to be. */
-export function holds(condition: boolean, otherwise: () => string): void {
+export function assertThat(condition: boolean, otherwise: () => string): void {
   if (!condition) throw new Error(otherwise());
 }
 
 /** Throws when a time is over its limit, slack included. Returns it as text. */
-export function within({ slack }: CheckContext, what: string, ms: number, limitMs: number): string {
+export function assertWithin(
+  { slack }: CheckContext,
+  what: string,
+  ms: number,
+  limitMs: number,
+): string {
   const rounded = Math.round(ms);
-  holds(
+  assertThat(
     ms <= limitMs * slack,
     () => `${what} took ${rounded} ms; at most ${limitMs}${slack === 1 ? "" : ` times ${slack}`}`,
   );
@@ -88,7 +93,7 @@ export const requests = (
   ...more,
 });
 
-export const shown = (outcomes: { readonly [what: string]: number }): string =>
+export const formatOutcomes = (outcomes: { readonly [what: string]: number }): string =>
   Object.entries(outcomes)
     .map(([what, times]) => `${times} ${what}`)
     .join(", ") || "nothing";

@@ -3,7 +3,7 @@ import { createInterface } from "node:readline";
 import { startLoad } from "../../../cli/demo/lab/programs.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import type { LoadCounts } from "../../../cli/demo/parts/load.ts";
-import { type CheckContext, holds, shown } from "./step.ts";
+import { assertThat, type CheckContext, formatOutcomes } from "./step.ts";
 
 const RATE = 40;
 
@@ -11,7 +11,7 @@ const RATE = 40;
  *  `forgive` is told, and not held against it. */
 export async function underLoad(
   { demo }: CheckContext,
-  work: (forgive: () => void) => Promise<string>,
+  work: (excuseFailures: () => void) => Promise<string>,
 ): Promise<string> {
   const child = startLoad(demo.lab, RATE);
   if (child.stdout === null) throw new Error("the load has no output");
@@ -24,11 +24,11 @@ export async function underLoad(
     counts !== undefined && counts.fresh > 0 && counts.keptAlive > 0 && counts.echoed > 0;
   const ended = new Promise<void>((resolve) => lines.once("close", () => resolve()));
   let figures: string;
-  let forgiven: { readonly [what: string]: number } = {};
+  let excused: { readonly [outcome: string]: number } = {};
   try {
     await until("the load", 5_000, () => Promise.resolve(isGoing()));
     figures = await work(() => {
-      forgiven = { ...counts?.failures };
+      excused = { ...counts?.failures };
     });
   } finally {
     child.kill("SIGTERM");
@@ -38,9 +38,12 @@ export async function underLoad(
   if (seen === undefined) throw new Error("the load told nothing");
   const { failures, keptAlive, fresh, echoed } = seen;
   const left = Object.entries(failures)
-    .map(([what, times]) => [what, times - (forgiven[what] ?? 0)] as const)
+    .map(([outcome, times]) => [outcome, times - (excused[outcome] ?? 0)] as const)
     .filter(([, times]) => times > 0);
-  holds(left.length === 0, () => `the load meanwhile saw ${shown(Object.fromEntries(left))}`);
-  const before = Object.keys(forgiven).length === 0 ? "" : ` (${shown(forgiven)} before)`;
+  assertThat(
+    left.length === 0,
+    () => `the load meanwhile saw ${formatOutcomes(Object.fromEntries(left))}`,
+  );
+  const before = Object.keys(excused).length === 0 ? "" : ` (${formatOutcomes(excused)} before)`;
   return `${figures}; load meanwhile: ${keptAlive} pages on one connection, ${fresh} on fresh ones, ${echoed} echoes, 0 failures${before}`;
 }

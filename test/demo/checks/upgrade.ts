@@ -6,7 +6,7 @@ import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
 import { untilWholePage } from "../../../cli/demo/lab/whole-page.ts";
 import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
-import { type CheckContext, holds, isOnly, type Step, shown } from "./step.ts";
+import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
 
@@ -21,9 +21,9 @@ const web = hostOf("productpage");
 /** While the agents were down (here, and in step 9), names of the mesh were none to the host's own resolver. A program's runtime may
  *  remember that: the bookstore's gives it to one more who asks, where nobody had waited for it. That is over before the load begins:
  *  this step is about upgrades. */
-async function untilForgotten(url: string): Promise<string> {
+async function flushStaleDns(url: string): Promise<string> {
   const missed = await untilWholePage("a whole page", url, GIVES_UP_MS);
-  holds(missed <= 1, () => `${missed} pages were not whole once all agents were ready`);
+  assertThat(missed <= 1, () => `${missed} pages were not whole once all agents were ready`);
   return missed === 0 ? "" : "one page not whole before the load, by what a program remembered; ";
 }
 
@@ -31,9 +31,9 @@ export const upgrade: Step = {
   number: 10,
   claim: "every agent is upgraded in place under load and no request fails",
   async run(context) {
-    const { demo, say, slack } = context;
+    const { demo, log, slack } = context;
     const limitS = Math.ceil(DRAIN_LIMIT_S * slack);
-    say("agents with a short drain limit, and a new executable");
+    log("agents with a short drain limit, and a new executable");
     demo.agentOptions = ["--upgrade-drain-seconds", `${limitS}`];
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).stop("SIGTERM")));
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).start()));
@@ -41,7 +41,7 @@ export const upgrade: Step = {
     await until("every agent", GIVES_UP_MS, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
-    const remembered = await untilForgotten(context.url);
+    const staleDnsNote = await flushStaleDns(context.url);
     await demo.lab.replaceExecutable();
     const old: number[] = [];
     const areGone = (): Promise<void> =>
@@ -55,21 +55,21 @@ export const upgrade: Step = {
       },
     );
     const endedMs = Date.now();
-    say("the old processes end");
+    log("the old processes end");
     await areGone();
     const leftMs = Date.now() - endedMs;
-    return `${remembered}${figures}; the last old process was gone ${(leftMs / 1_000).toFixed(1)} s after the load (limit ${limitS} s from its upgrade)`;
+    return `${staleDnsNote}${figures}; the last old process was gone ${(leftMs / 1_000).toFixed(1)} s after the load (limit ${limitS} s from its upgrade)`;
   },
 };
 
 /** Fills `old` with the processes that are being left. */
 async function upgradeAll(context: CheckContext, old: number[]): Promise<string> {
   const metrics = await Watch.start(context, web, UID.bystander, METRICS);
-  const admin = new AdminWatch(web);
+  const admin = new AdminPoller(web);
   const tookMs: number[] = [];
   try {
     for (const host of HOSTS) {
-      context.say(`meshctl upgrade on ${host.name}`);
+      context.log(`meshctl upgrade on ${host.name}`);
       const startedMs = performance.now();
       old.push(await upgradeOne(context, host));
       tookMs.push(performance.now() - startedMs);
@@ -79,13 +79,16 @@ async function upgradeAll(context: CheckContext, old: number[]): Promise<string>
     await metrics.stop();
     await admin.stop();
   }
-  const asked = metrics.attempts.length;
-  holds(isOnly(metrics.outcomes, "200", asked), () => `health checks: ${shown(metrics.outcomes)}`);
-  holds(
-    admin.failed === 0,
-    () => `the admin socket failed ${admin.failed} of ${admin.asked} times`,
+  const requestCount = metrics.attempts.length;
+  assertThat(
+    isOnly(metrics.outcomes, "200", requestCount),
+    () => `health checks: ${formatOutcomes(metrics.outcomes)}`,
   );
-  return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${asked} health checks and ${admin.asked} questions to the admin socket, 0 failed`;
+  assertThat(
+    admin.failed === 0,
+    () => `the admin socket failed ${admin.failed} of ${admin.requestCount} times`,
+  );
+  return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${requestCount} health checks and ${admin.requestCount} questions to the admin socket, 0 failed`;
 }
 
 /** Returns the process that is left behind. */
@@ -93,23 +96,23 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
   const before = await agentStatus(host);
   const command = demo.lab.meshctl("upgrade", "--admin", adminSocketOf(host));
   const ran = await demo.lab.run(namespaceOf(host), command, { uid: UID.agent, timeoutMs: 60_000 });
-  holds(ran.code === 0, () => `meshctl upgrade on ${host.name}: ${ran.stderr}`);
+  assertThat(ran.code === 0, () => `meshctl upgrade on ${host.name}: ${ran.stderr}`);
   const after = await agentStatus(host);
   if (before === undefined || after === undefined)
     throw new Error(`the agent on ${host.name} does not answer`);
-  holds(after.pid !== before.pid, () => `${host.name} still has process ${before.pid}`);
-  holds(
+  assertThat(after.pid !== before.pid, () => `${host.name} still has process ${before.pid}`);
+  assertThat(
     fileOf(after.pid) !== fileOf(before.pid),
     () => `${host.name} runs the old file in its new process`,
   );
   // A new session brings the server's number, also after changes that did not concern the host.
   const { version: newest } = await demo.operator.status();
-  holds(
+  assertThat(
     [before.version, newest].includes(after.version) && after.redirect.isApplied,
     () =>
       `${host.name} serves version ${after.version} after its upgrade, before ${before.version}`,
   );
-  demo.agentOn(host).follow(after.pid);
+  demo.agentOn(host).track(after.pid);
   return before.pid;
 }
 
@@ -120,8 +123,8 @@ function fileOf(pid: number): string {
 }
 
 /** Asks an agent's admin socket again and again. */
-class AdminWatch {
-  asked = 0;
+class AdminPoller {
+  requestCount = 0;
   failed = 0;
   #isStopped = false;
   readonly #done: Promise<void>;
@@ -132,7 +135,7 @@ class AdminWatch {
 
   async #run(host: DemoHost): Promise<void> {
     while (!this.#isStopped) {
-      this.asked += 1;
+      this.requestCount += 1;
       if ((await agentStatus(host)) === undefined) this.failed += 1;
       await new Promise((resolve) => setTimeout(resolve, 25));
     }

@@ -71,8 +71,8 @@ export class Watch {
   }
 
   /** How many attempts ended how. */
-  get outcomes(): { readonly [what: string]: number } {
-    const counts: { [what: string]: number } = {};
+  get outcomes(): { readonly [outcome: string]: number } {
+    const counts: { [outcome: string]: number } = {};
     for (const [, , how] of this.attempts) counts[how] = (counts[how] ?? 0) + 1;
     return counts;
   }

@@ -1,8 +1,9 @@
 // Step 2: pages come, and between the hosts there is TLS 1.3, sealed gossip, and nothing else. The capture began before the first
 // agent did.
-import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
+
 import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
-import { askOnce } from "../../../cli/demo/parts/http-client.ts";
+import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
+import { requestOnce } from "../../../cli/demo/parts/http-client.ts";
 import {
   ECHO_PORT,
   gatewayOf,
@@ -12,7 +13,14 @@ import {
   UID,
 } from "../../../cli/demo/parts/layout.ts";
 import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../capture.ts";
-import { type CheckContext, holds, isOnly, measure, type Step, shown } from "./step.ts";
+import {
+  assertThat,
+  type CheckContext,
+  formatOutcomes,
+  isOnly,
+  measure,
+  type Step,
+} from "./step.ts";
 
 const PAGES = 50;
 /** Travels in a header from host to host, and as a line to the echo: nobody on the wire may read it. */
@@ -25,15 +33,22 @@ export const wire: Step = {
   number: 2,
   claim: "pages come through the mesh, TLS 1.3 on the wire and no plaintext of ours",
   async run(context) {
-    const { capture, url, say } = context;
+    const { capture, url, log } = context;
     if (capture === undefined) throw new Error("the capture does not run");
-    say(`asking for ${PAGES} pages`);
+    log(`asking for ${PAGES} pages`);
     const target = { host: "127.0.0.1", port: Number(new URL(url).port) };
     for (let i = 0; i < PAGES; i++) {
       const headers = { "end-user": MARKER };
-      const reply = await askOnce(target, { path: "/productpage", host: "productpage", headers });
+      const reply = await requestOnce(target, {
+        path: "/productpage",
+        host: "productpage",
+        headers,
+      });
       const isWhole = reply.status === 200 && !reply.body.includes("Error fetching");
-      holds(isWhole, () => `page ${i + 1} came with ${reply.status}: ${reply.body.slice(0, 300)}`);
+      assertThat(
+        isWhole,
+        () => `page ${i + 1} came with ${reply.status}: ${reply.body.slice(0, 300)}`,
+      );
     }
     const echoed = await measure(context, hostOf("visitor"), UID.visitor, {
       is: "talk",
@@ -43,29 +58,29 @@ export const wire: Step = {
       isHalfClosed: true,
       timeoutMs: 5_000,
     });
-    holds(
+    assertThat(
       isOnly(echoed.outcomes, "closed", 1) && echoed.last.body === `${MARKER}\n`,
-      () => `the TCP echo gave ${shown(echoed.outcomes)} ${echoed.last.body}`,
+      () => `the TCP echo gave ${formatOutcomes(echoed.outcomes)} ${echoed.last.body}`,
     );
     const names = await namesWork(context);
-    say("reading what crossed the router");
+    log("reading what crossed the router");
     return `${names}; ${describe(await capture.stop())}`;
   },
 };
 
 /** The host's own resolver, its resolv.conf untouched, answers plain names; the agent answers the mesh's. */
 async function namesWork(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
-  say("names of the mesh and of the world");
+  const { demo, log } = context;
+  log("names of the mesh and of the world");
   const web = hostOf("productpage");
   const lookUp = async (name: string): Promise<string> => {
-    const asked = ["getent", "ahostsv4", name];
-    const { stdout } = await demo.lab.run(namespaceOf(web), asked, { uid: UID.productpage });
+    const command = ["getent", "ahostsv4", name];
+    const { stdout } = await demo.lab.run(namespaceOf(web), command, { uid: UID.productpage });
     return stdout.split(/\s/)[0] ?? "";
   };
   const [reviews, site] = [await lookUp("reviews"), await lookUp(ORDINARY_NAME)];
-  holds(reviews.startsWith("240.240."), () => `reviews is at ${reviews || "no address"}`);
-  holds(site === gatewayOf(web), () => `${ORDINARY_NAME} is at ${site || "no address"}`);
+  assertThat(reviews.startsWith("240.240."), () => `reviews is at ${reviews || "no address"}`);
+  assertThat(site === gatewayOf(web), () => `${ORDINARY_NAME} is at ${site || "no address"}`);
   return `reviews is ${reviews}, ${ORDINARY_NAME} still ${site}`;
 }
 
@@ -80,18 +95,21 @@ const isSealed = (payload: Buffer): boolean =>
 
 function describe(flows: readonly Flow[]): string {
   const talking = flows.filter(({ payload }) => payload.length > 0);
-  const answers = talking.filter(({ from }) => from.endsWith(`:${MESH_PORT}`));
-  holds(answers.length > 0, () => "no connection between agents was seen");
+  const serverFlows = talking.filter(({ from }) => from.endsWith(`:${MESH_PORT}`));
+  assertThat(serverFlows.length > 0, () => "no connection between agents was seen");
   for (const flow of talking) {
     const read = READABLE.find((text) => flow.payload.includes(text));
-    holds(read === undefined, () => `"${read}" can be read from ${flow.from} to ${flow.to}`);
+    assertThat(read === undefined, () => `"${read}" can be read from ${flow.from} to ${flow.to}`);
     const isFine = isGossip(flow) ? isSealed(flow.payload) : isAllTlsRecords(flow.payload);
-    holds(isFine, () => `${flow.from} to ${flow.to} is neither TLS nor sealed gossip`);
+    assertThat(isFine, () => `${flow.from} to ${flow.to} is neither TLS nor sealed gossip`);
   }
-  for (const { from, to, payload } of answers) {
+  for (const { from, to, payload } of serverFlows) {
     const version = tlsVersionChosen(payload);
-    holds(version === TLS13, () => `${from} to ${to} is TLS ${version?.toString(16) ?? "unknown"}`);
+    assertThat(
+      version === TLS13,
+      () => `${from} to ${to} is TLS ${version?.toString(16) ?? "unknown"}`,
+    );
   }
   const bytes = talking.reduce((sum, { payload }) => sum + payload.length, 0);
-  return `${PAGES} pages and an echo; ${answers.length} mesh connections, all TLS 1.3; ${Math.round(bytes / 1024)} KB of ${talking.length} streams seen, 0 readable`;
+  return `${PAGES} pages and an echo; ${serverFlows.length} mesh connections, all TLS 1.3; ${Math.round(bytes / 1024)} KB of ${talking.length} streams seen, 0 readable`;
 }

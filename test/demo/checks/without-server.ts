@@ -8,14 +8,14 @@ import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/l
 import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
+  assertThat,
+  assertWithin,
   type CheckContext,
-  holds,
+  formatOutcomes,
   isOnly,
   measure,
   requests,
   type Step,
-  shown,
-  within,
 } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
@@ -32,12 +32,12 @@ export const withoutServer: Step = {
   number: 7,
   claim: "without its config server the mesh goes on, and an agent comes back from disk",
   async run(context) {
-    const { demo, say } = context;
+    const { demo, log } = context;
     await applyEverywhere(context, "reviews-only-productpage.yaml");
     await applyEverywhere(context, "strict.yaml");
     const underway = await underLoad(context, () => policyGoesOn(context));
     const restart = await restartFromDisk(context);
-    say("the server returns");
+    log("the server returns");
     await demo.server.start();
     const startedMs = performance.now();
     await untilConnected(true);
@@ -50,28 +50,37 @@ export const withoutServer: Step = {
 };
 
 async function policyGoesOn(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
-  say("the server is stopped");
+  const { demo, log } = context;
+  log("the server is stopped");
   await demo.server.stop("SIGTERM");
   await untilConnected(false);
-  say("policy and mTLS without it");
+  log("policy and mTLS without it");
   const get = requests(REVIEWS, PATH, { times: TIMES, isFresh: true });
   const own = (await measure(context, web, UID.productpage, get)).outcomes;
-  holds(isOnly(own, "200", TIMES), () => `without the server productpage got ${shown(own)}`);
-  const other = (await measure(context, web, UID.stranger, get)).outcomes;
-  holds(isOnly(other, "403", TIMES), () => `without the server a stranger got ${shown(other)}`);
+  assertThat(
+    isOnly(own, "200", TIMES),
+    () => `without the server productpage got ${formatOutcomes(own)}`,
+  );
+  const other = (await measure(context, web, UID.otherUser, get)).outcomes;
+  assertThat(
+    isOnly(other, "403", TIMES),
+    () => `without the server a stranger got ${formatOutcomes(other)}`,
+  );
   const plainly = inboundTarget(hostOf("details"));
   const job = requests(plainly, "/details/0", { times: TIMES, isFresh: true });
   const plain = (await measure(context, ROUTER, UID.bystander, job)).outcomes;
   const cut = (plain["reset"] ?? 0) + (plain["closed"] ?? 0);
-  holds(cut === TIMES, () => `without the server a plaintext client got ${shown(plain)}`);
+  assertThat(
+    cut === TIMES,
+    () => `without the server a plaintext client got ${formatOutcomes(plain)}`,
+  );
   return `server away: ${TIMES} of ${TIMES} answered, a stranger's ${TIMES} got 403, ${cut} plaintext dials refused`;
 }
 
 /** From the moment its process is started to the first answer through it. */
 async function restartFromDisk(context: CheckContext): Promise<string> {
-  const { demo, say } = context;
-  say("an agent is started again without it");
+  const { demo, log } = context;
+  log("an agent is started again without it");
   const vip = (await agentSnapshot(web))?.services.find(({ name }) => name === "reviews")?.vip4;
   if (vip === undefined) throw new Error("the agent on web knows no address of reviews");
   const to = {
@@ -87,9 +96,9 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   } finally {
     await watch.stop();
   }
-  const served = within(context, "an agent's start from disk", servedMs, RESTART_MS);
+  const served = assertWithin(context, "an agent's start from disk", servedMs, RESTART_MS);
   const from = (await agentStatus(web))?.snapshotFrom;
-  holds(from === "disk", () => `the agent on web serves what came from ${from ?? "nowhere"}`);
+  assertThat(from === "disk", () => `the agent on web serves what came from ${from ?? "nowhere"}`);
   return `an agent started again served from disk after ${served}`;
 }
 

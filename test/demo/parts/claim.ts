@@ -98,17 +98,17 @@ function post(
         checkServerIdentity: () => undefined,
         headers: { "content-type": "application/json", "content-length": Buffer.byteLength(text) },
       },
-      (answer) => {
-        let said = "";
-        answer.setEncoding("utf8");
-        answer.on("data", (part: string) => {
-          said += part;
+      (response) => {
+        let body = "";
+        response.setEncoding("utf8");
+        response.on("data", (part: string) => {
+          body += part;
         });
-        answer.on("end", () => {
-          const { error } = JSON.parse(said) as Partial<ApiError>;
-          resolve({ status: answer.statusCode ?? 0, code: error?.code ?? "" });
+        response.on("end", () => {
+          const { error } = JSON.parse(body) as Partial<ApiError>;
+          resolve({ status: response.statusCode ?? 0, code: error?.code ?? "" });
         });
-        answer.on("error", reject);
+        response.on("error", reject);
       },
     );
     sent.on("error", reject);

@@ -53,17 +53,17 @@ export interface MeasureResult {
 
 export async function serveMeasure(job: MeasureJob): Promise<void> {
   const startedMs = performance.now();
-  const tally = new Tally();
-  if (job.is === "requests") await ask(job, tally);
-  else if (job.is === "hang-up") await hangUp(job, tally);
-  else await talk(job, tally);
-  const { outcomes, groups, last, p99Ms } = tally;
+  const results = new Results();
+  if (job.is === "requests") await sendRequests(job, results);
+  else if (job.is === "hang-up") await hangUp(job, results);
+  else await talk(job, results);
+  const { outcomes, groups, last, p99Ms } = results;
   const tookMs = performance.now() - startedMs;
   const result: MeasureResult = { outcomes, groups, last, p99Ms, tookMs };
   console.log(JSON.stringify(result));
 }
 
-class Tally {
+class Results {
   readonly outcomes: { [what: string]: number } = {};
   readonly groups: { [text: string]: number } = {};
   last: MeasureResult["last"] = { headers: {}, body: "" };
@@ -86,7 +86,10 @@ class Tally {
   }
 }
 
-async function ask(job: Extract<MeasureJob, { is: "requests" }>, tally: Tally): Promise<void> {
+async function sendRequests(
+  job: Extract<MeasureJob, { is: "requests" }>,
+  results: Results,
+): Promise<void> {
   const group = job.countGroup === undefined ? undefined : new RegExp(job.countGroup);
   let left = job.times;
   const client = async (): Promise<void> => {
@@ -96,11 +99,11 @@ async function ask(job: Extract<MeasureJob, { is: "requests" }>, tally: Tally): 
       try {
         connection ??= await HttpConnection.open(job, job.timeoutMs);
         const { method = "GET", path, authority, headers } = job;
-        const askedMs = performance.now();
-        const reply = await connection.ask({ method, path, host: authority, headers });
-        tally.reply(reply, performance.now() - askedMs, group);
+        const sentMs = performance.now();
+        const reply = await connection.send({ method, path, host: authority, headers });
+        results.reply(reply, performance.now() - sentMs, group);
       } catch (cause) {
-        tally.outcome(failureOf(cause).failure);
+        results.outcome(failureOf(cause).failure);
         connection?.close();
         connection = undefined;
       }
@@ -114,12 +117,15 @@ async function ask(job: Extract<MeasureJob, { is: "requests" }>, tally: Tally): 
   await Promise.all(Array.from({ length: Math.min(job.connections, job.times) }, client));
 }
 
-async function hangUp(job: Extract<MeasureJob, { is: "hang-up" }>, tally: Tally): Promise<void> {
+async function hangUp(
+  job: Extract<MeasureJob, { is: "hang-up" }>,
+  results: Results,
+): Promise<void> {
   let left = job.times;
   const client = async (): Promise<void> => {
     while (left > 0) {
       left -= 1;
-      tally.outcome(await sendAndClose(job.host, job.port, job.text));
+      results.outcome(await sendAndClose(job.host, job.port, job.text));
     }
   };
   await Promise.all(Array.from({ length: job.atOnce }, client));
@@ -142,7 +148,7 @@ function sendAndClose(host: string, port: number, text: string): Promise<string>
   });
 }
 
-async function talk(job: Extract<MeasureJob, { is: "talk" }>, tally: Tally): Promise<void> {
+async function talk(job: Extract<MeasureJob, { is: "talk" }>, results: Results): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<string>();
   let body = "";
   const socket = connect({ host: job.host, port: job.port, allowHalfOpen: true });
@@ -157,7 +163,7 @@ async function talk(job: Extract<MeasureJob, { is: "talk" }>, tally: Tally): Pro
   });
   socket.on("error", (cause) => resolve(failureOf(cause).failure));
   socket.on("close", () => resolve("closed"));
-  tally.outcome(await promise);
+  results.outcome(await promise);
   socket.destroy();
-  tally.last = { headers: {}, body: body.slice(0, 2_000) };
+  results.last = { headers: {}, body: body.slice(0, 2_000) };
 }

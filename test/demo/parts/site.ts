@@ -1,6 +1,6 @@
 // A web site on a port that nobody declared: what the mesh must leave alone.
 import { createServer } from "node:http";
-import { untilTold } from "../../../cli/demo/parts/relay.ts";
+import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
 
 export async function serveSite(port: number): Promise<void> {
   const site = createServer((_request, response) => {
@@ -8,5 +8,5 @@ export async function serveSite(port: number): Promise<void> {
   });
   await new Promise<void>((resolve) => site.listen(port, "0.0.0.0", resolve));
   console.log("ready");
-  await untilTold();
+  await untilSigterm();
 }

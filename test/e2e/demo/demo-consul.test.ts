@@ -9,7 +9,7 @@ const EXECUTABLE = "dist/meshctl";
 const WITHIN_MS = 240_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const SLACK = isFull ? "1" : "3";
-const AWAY_SECONDS = isFull ? "60" : "1";
+const OUTAGE_SECONDS = isFull ? "60" : "1";
 setDefaultTimeout(WITHIN_MS + 10_000);
 const missing = await missingRequirements();
 if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
@@ -27,7 +27,7 @@ const story = isFull ? test.skipIf(missing.length > 0) : () => {};
 story("step 12 of the demo's check holds on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },
-    ...["--part", "12", "--consul-away", AWAY_SECONDS],
+    ...["--part", "12", "--consul-away", OUTAGE_SECONDS],
   );
   console.log(stdout, stderr);
   expect(status).toBe(0);

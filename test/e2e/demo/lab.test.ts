@@ -81,9 +81,9 @@ test.skipIf(missing.length > 0)(
   async () => {
     const target = addressOf(hostNamed("web"));
     await until(
-      async () => (await measure("south", UID.stranger, page(target))).groups["v3"] === 1,
+      async () => (await measure("south", UID.otherUser, page(target))).groups["v3"] === 1,
     );
-    const { last } = await measure("south", UID.stranger, page(target));
+    const { last } = await measure("south", UID.otherUser, page(target));
     expect(last.body).toContain("signed in as jason");
     expect(last.body).toContain("William Shakespeare");
     expect(last.body).toContain('color:red">★★★★★');
@@ -93,11 +93,11 @@ test.skipIf(missing.length > 0)(
 test.skipIf(missing.length > 0)(
   "an ordinary name resolves through the router's resolver, and another does not exist",
   async () => {
-    const ask = (name: string) =>
-      lab.run(namespaceOf(hostNamed("web")), ["getent", "hosts", name], { uid: UID.stranger });
-    await until(async () => (await ask(ORDINARY_NAME)).code === 0);
-    expect((await ask(ORDINARY_NAME)).stdout).toStartWith("10.77.1.1");
-    expect((await ask("nobody.example.test")).code).not.toBe(0);
+    const lookUp = (name: string) =>
+      lab.run(namespaceOf(hostNamed("web")), ["getent", "hosts", name], { uid: UID.otherUser });
+    await until(async () => (await lookUp(ORDINARY_NAME)).code === 0);
+    expect((await lookUp(ORDINARY_NAME)).stdout).toStartWith("10.77.1.1");
+    expect((await lookUp("nobody.example.test")).code).not.toBe(0);
   },
 );
 
@@ -105,7 +105,7 @@ test.skipIf(missing.length > 0)(
   "a capture on the router reads plain HTTP between hosts",
   async () => {
     const capture = await Capture.start(lab, logPath("capture"));
-    await measure("south", UID.stranger, page(addressOf(hostNamed("web"))));
+    await measure("south", UID.otherUser, page(addressOf(hostNamed("web"))));
     const flows = await capture.stop();
     const requests = flows.filter(({ payload }) => payload.includes("GET /reviews/0 HTTP/1.1"));
     expect(requests).toHaveLength(1);

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { testServerPem } from "../../support/security/test-pki.ts";
-import { askEdge, EDGE, edgeMesh } from "../support/gateway-mesh.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
 import type { Mesh } from "../support/mesh.ts";
 import { PEERS, SECURE, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
@@ -17,7 +17,7 @@ kind: ${kind}
 metadata: { name: ${kind.toLowerCase()} }
 spec: { parentRefs: [{ name: public }], ${spec} }
 ---`;
-const GATEWAY = `${EDGE}apiVersion: ironmesh.dev/v1
+const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: peers }
 spec:
@@ -72,15 +72,15 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   let certificate: string;
 
   beforeAll(async () => {
-    mesh = await edgeMesh();
+    mesh = await gatewayMesh();
     const { directory } = mesh.hosts;
     const { certificatePem, keyPem } = await testServerPem(["*.vault.test", "shop.test"]);
     certificate = `${directory}/vault.pem`;
     writeFileSync(certificate, certificatePem);
     writeFileSync(`${directory}/vault.key`, keyPem);
-    const serve = async (name: string, ...words: readonly string[]): Promise<void> => {
+    const serve = async (name: string, ...args: readonly string[]): Promise<void> => {
       const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/${name}.ts`);
-      mesh.hosts.spawn("b", ["node", program, ...words], { uid: UID.chat, log: name });
+      mesh.hosts.spawn("b", ["node", program, ...args], { uid: UID.chat, log: name });
     };
     const resolver = await mesh.remote("b", 0);
     await resolver.run((kit, address) => kit.serveNames(address, "192.0.2.77"), ADDRESS.b);
@@ -95,7 +95,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   /** The output of a client without an agent. */
   const run = async (...command: readonly string[]): Promise<string> =>
     (await mesh.hosts.run("c", command, { uid: UID.outside })).stdout;
-  const get = (url: string, ...words: readonly string[]) => askEdge(mesh, url, ...words);
+  const get = (url: string, ...args: readonly string[]) => curlGateway(mesh, url, ...args);
   const call = async (verb: string): Promise<unknown> => {
     const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/grpc-peer.ts`);
     const job = JSON.stringify({ count: 10, bytes: 100 });
@@ -116,15 +116,15 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   test("passes TLS on by the server name, as its TLSRoute says", async () => {
     const trusted = ["--cacert", certificate];
     await eventually("the HTTPS server answers", async () => {
-      const answer = await get("https://a.vault.test/", ...trusted);
-      return answer === "vault a.vault.test\n 200";
+      const response = await get("https://a.vault.test/", ...trusted);
+      return response === "vault a.vault.test\n 200";
     });
     expect(await get("https://other.test/", "-k")).toBe(" 000");
   });
 
   test("ends the TLS of a listener beside it, by a certificate that the server sent", async () => {
-    const answer = await get("https://shop.test/status/201", "--cacert", certificate);
-    expect(answer).toBe("status 201\n 201");
+    const response = await get("https://shop.test/status/201", "--cacert", certificate);
+    expect(response).toBe("status 201\n 201");
   });
 
   test("carries what it cannot read, as its TCPRoute says", async () => {
@@ -134,15 +134,15 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
 
   test("leads datagrams as its UDPRoute says: dig hears the address that it asked, as long as a policy admits it", async () => {
     const names = Array.from({ length: 20 }, (_, i) => `n${i}.example.org`);
-    const ask = (server: string) =>
+    const dig = (server: string) =>
       run("dig", `@${server}`, "+short", "+tries=1", "+time=2", ...names);
     const all = names.map(() => "192.0.2.77\n").join("");
-    await eventually("a name", async () => (await ask(ADDRESS.a)) === all);
+    await eventually("a name", async () => (await dig(ADDRESS.a)) === all);
     for (const server of [ADDRESS.a, ADDRESS6.a])
-      expect([server, await ask(server)]).toEqual([server, all]);
+      expect([server, await dig(server)]).toEqual([server, all]);
     await mesh.apply(NO_NAMES);
     await eventually("a refusal", async () => {
-      const answer = await run(
+      const response = await run(
         "dig",
         `@${ADDRESS.a}`,
         "+short",
@@ -150,7 +150,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
         "+time=1",
         "a.example.org",
       );
-      return !answer.includes("192.0.2.77");
+      return !response.includes("192.0.2.77");
     });
     expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
   });

@@ -3,9 +3,9 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { X509Certificate } from "node:crypto";
 import { mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { type TestAuthority, testAuthority, testLeaf } from "../../support/security/test-pki.ts";
+import { type TestCa, testCa, testLeaf } from "../../support/security/test-pki.ts";
 import type { ClientsJob, ClientsOutcome } from "../programs/https-clients.ts";
-import { askEdge, EDGE, edgeMesh } from "../support/gateway-mesh.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
 import type { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
@@ -14,7 +14,7 @@ setDefaultTimeout(120_000);
 const can = await canRun("gateway certificates");
 const isFull = process.env["IRONMESH_TIER"] === "full"; // Pebble is installed there
 const HOST = "shop.example.com";
-const GATEWAY = `${EDGE}apiVersion: networking.istio.io/v1
+const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: { name: public }
 spec:
@@ -36,12 +36,12 @@ spec:
   http: [{ route: [{ destination: { host: web, port: { number: 80 } } }] }]
 `;
 let mesh: Mesh;
-let authority: TestAuthority;
+let authority: TestCa;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await edgeMesh();
-  authority = await testAuthority();
+  mesh = await gatewayMesh();
+  authority = await testCa();
   await mesh.apply(`${RESOURCES}---${GATEWAY}`);
 });
 afterAll(() => mesh?.down());
@@ -57,16 +57,16 @@ async function renew(): Promise<string> {
 }
 
 /** What a new connection is shown; undefined: nothing. */
-async function shown(): Promise<X509Certificate | undefined> {
+async function presented(): Promise<X509Certificate | undefined> {
   const only = ["-k", "-o", "/dev/null", "-w", "%{certs}"];
-  const stdout = await askEdge(mesh, `https://${HOST}/`, ...only);
+  const stdout = await curlGateway(mesh, `https://${HOST}/`, ...only);
   const [pem] = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/.exec(stdout) ?? [];
   return pem === undefined ? undefined : new X509Certificate(pem);
 }
-const isShown = (certificate: string) =>
+const untilPresented = (certificate: string) =>
   eventually(
     "the gateway shows the certificate",
-    async () => (await shown())?.fingerprint256 === certificate,
+    async () => (await presented())?.fingerprint256 === certificate,
   );
 
 /** New certificates are served while clients ask without a pause: no request and no connection is lost. `replace` resolves to the SHA-256 of
@@ -96,9 +96,9 @@ async function expectNothingLost(
   clients.kill("SIGTERM");
   await ended;
   const outcome = JSON.parse(mesh.log(log).split("\n").at(-1) ?? "");
-  const { answered, lost, certificates } = outcome as ClientsOutcome;
+  const { succeeded, lost, certificates } = outcome as ClientsOutcome;
   expect(lost).toEqual([]);
-  expect(answered).toBeGreaterThan(given.length);
+  expect(succeeded).toBeGreaterThan(given.length);
   expect(certificates).toEqual(expect.arrayContaining(given));
 }
 let runs = 0;
@@ -106,34 +106,34 @@ let runs = 0;
 describe.skipIf(!can)("certificates change under load, and nothing is lost", () => {
   test("by `meshctl secret`, without a file on the host", async () => {
     const first = await renew();
-    await isShown(first);
+    await untilPresented(first);
     await expectNothingLost(first, renew, 3);
   });
 
   test("by files on the edge host that are replaced one after the other", async () => {
-    const place = `${mesh.stateOf("agent-a")}/credentials/shop`;
-    mkdirSync(place, { recursive: true });
+    const credentialDir = `${mesh.stateOf("agent-a")}/credentials/shop`;
+    mkdirSync(credentialDir, { recursive: true });
     const replace = async (): Promise<string> => {
       const { certificates, keyPem } = await testLeaf(authority, [HOST]);
-      writeFileSync(`${place}/tls.crt`, certificates.join("\n"));
+      writeFileSync(`${credentialDir}/tls.crt`, certificates.join("\n"));
       await Bun.sleep(1_500); // connections come while the key is still the earlier one's
-      writeFileSync(`${place}/tls.key`, keyPem);
+      writeFileSync(`${credentialDir}/tls.key`, keyPem);
       return new X509Certificate(certificates[0] ?? "").fingerprint256;
     };
     const first = await replace();
-    await isShown(first);
+    await untilPresented(first);
     await expectNothingLost(first, replace, 2);
-    renameSync(place, `${place}.old`); // what the server gives holds again
+    renameSync(credentialDir, `${credentialDir}.old`); // what the server gives holds again
   });
 
   test("a certificate outlives the server, also over a restart of the agent", async () => {
     const certificate = await renew();
-    await isShown(certificate);
+    await untilPresented(certificate);
     await mesh.kill("server");
     await mesh.kill("a");
     mesh.startAgent("a");
     await mesh.untilServing("a");
-    await isShown(certificate);
+    await untilPresented(certificate);
   });
 });
 
@@ -185,7 +185,7 @@ inFull(
     const got = await mesh.meshctl(...known, "--agree-to-terms");
     expect(got).toContain(`has a certificate for ${HOST}`);
     await eventually("the gateway shows it", async () =>
-      (await shown())?.issuer.includes("Pebble Intermediate"),
+      (await presented())?.issuer.includes("Pebble Intermediate"),
     );
     expect(await mesh.meshctl("secret", "list")).toMatch(/^shop +shop\.example\.com +Pebble/m);
     const { stdout: root } = await mesh.hosts.run(
@@ -194,16 +194,16 @@ inFull(
       { uid: UID.outside },
     );
     const again = async (): Promise<string> => {
-      const before = (await shown())?.fingerprint256;
+      const before = (await presented())?.fingerprint256;
       await mesh.meshctl(...known, "--agree-to-terms");
       let now: string | undefined;
       await eventually("the gateway shows the next", async () => {
-        now = (await shown())?.fingerprint256;
+        now = (await presented())?.fingerprint256;
         return now !== undefined && now !== before;
       });
       return now ?? "";
     };
-    const first = (await shown())?.fingerprint256 ?? "";
+    const first = (await presented())?.fingerprint256 ?? "";
     await expectNothingLost(first, again, 2, root);
   },
 );

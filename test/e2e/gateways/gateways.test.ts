@@ -3,12 +3,12 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import type { ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
-import { keepCredential } from "../../support/gateway/credential-files.ts";
+import { writeCredential } from "../../support/gateway/credential-files.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { testAuthority, testLeaf } from "../../support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../support/security/test-pki.ts";
 import type { ChatOutcome } from "../programs/ws-peer.ts";
-import { askEdge, EDGE, edgeMesh } from "../support/gateway-mesh.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
 import type { Mesh } from "../support/mesh.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { RESOURCES } from "../support/resources.ts";
@@ -18,9 +18,9 @@ const can = await canRun("gateways");
 /** Only there are programs of others. */
 const inFull: typeof test | (() => void) =
   process.env["IRONMESH_TIER"] === "full" ? test : () => {};
-const TAKEN = 8_888;
-const FAR = 7_100;
-const GATEWAY = `${EDGE}apiVersion: networking.istio.io/v1
+const CONFLICT_PORT = 8_888;
+const EXTERNAL_PORT = 7_100;
+const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: { name: public }
 spec:
@@ -28,7 +28,7 @@ spec:
   servers:
     - port: { number: 80, name: http, protocol: HTTP }
       hosts: ["*.example.com"]
-    - port: { number: ${TAKEN}, name: taken, protocol: HTTP }
+    - port: { number: ${CONFLICT_PORT}, name: taken, protocol: HTTP }
       hosts: ["*"]
 ---
 apiVersion: networking.istio.io/v1
@@ -44,12 +44,12 @@ let holder: ChildProcess;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await edgeMesh();
+  mesh = await gatewayMesh();
 });
 afterAll(() => mesh?.down());
 
-const ask = (path: string, host: string, ...words: readonly string[]): Promise<string> =>
-  askEdge(mesh, `${words.includes("--cacert") ? "https" : "http"}://${host}${path}`, ...words);
+const get = (path: string, host: string, ...args: readonly string[]): Promise<string> =>
+  curlGateway(mesh, `${args.includes("--cacert") ? "https" : "http"}://${host}${path}`, ...args);
 
 /** Servers of others, on b, for whatever host a client asks. */
 const PEERS_AT_EDGE = `${GATEWAY}---
@@ -88,7 +88,7 @@ spec:
     - route: [{ destination: { host: calls } }]
 `;
 
-const OUT = "far.example.org";
+const EXTERNAL_HOST = "far.example.org";
 /** Calls of that host leave the mesh by host b, where a policy says whose may. */
 const EGRESS = `
 apiVersion: ironmesh.dev/v1
@@ -104,10 +104,10 @@ apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: far }
 spec:
-  hosts: [${OUT}]
+  hosts: [${EXTERNAL_HOST}]
   resolution: STATIC
   ports: [{ number: 80, name: http, protocol: HTTP }]
-  endpoints: [{ address: ${ADDRESS.c}, ports: { http: ${FAR} } }]
+  endpoints: [{ address: ${ADDRESS.c}, ports: { http: ${EXTERNAL_PORT} } }]
 ---
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -116,20 +116,20 @@ spec:
   selector: { istio: egressgateway }
   servers:
     - port: { number: 443, name: https, protocol: HTTPS }
-      hosts: [${OUT}]
+      hosts: [${EXTERNAL_HOST}]
       tls: { mode: ISTIO_MUTUAL }
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: { name: far }
 spec:
-  hosts: [${OUT}]
+  hosts: [${EXTERNAL_HOST}]
   gateways: [mesh, egress]
   http:
     - match: [{ gateways: [mesh] }]
       route: [{ destination: { host: egress, port: { number: 443 } } }]
     - match: [{ gateways: [egress] }]
-      route: [{ destination: { host: ${OUT} } }]
+      route: [{ destination: { host: ${EXTERNAL_HOST} } }]
 ---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -199,19 +199,19 @@ spec:
 
 describe.skipIf(!can)("an agent at the edge", () => {
   test("serves port 80 without root, and leads clients to an app on another host by mTLS", async () => {
-    const program = `require("node:net").createServer().listen(${TAKEN})`;
-    holder = mesh.hosts.spawn("a", ["node", "-e", program], { uid: UID.stranger, log: "holder" });
+    const program = `require("node:net").createServer().listen(${CONFLICT_PORT})`;
+    holder = mesh.hosts.spawn("a", ["node", "-e", program], { uid: UID.unmanaged, log: "holder" });
     await eventually("another program has the port", async () => {
       const { stdout } = await mesh.hosts.run("a", ["ss", "-ltn"], { uid: 0 });
-      return stdout.includes(`:${TAKEN} `);
+      return stdout.includes(`:${CONFLICT_PORT} `);
     });
     await mesh.apply(`${RESOURCES}---${GATEWAY}`);
-    expect(await ask("/status/201", "shop.example.com")).toBe("status 201\n 201");
-    expect(await ask("/status/201", "other.example.com")).toEndWith("404");
-    expect(await ask("/status/201", "shop.example.com", "--http2-prior-knowledge")).toBe(
+    expect(await get("/status/201", "shop.example.com")).toBe("status 201\n 201");
+    expect(await get("/status/201", "other.example.com")).toEndWith("404");
+    expect(await get("/status/201", "shop.example.com", "--http2-prior-knowledge")).toBe(
       "status 201\n 201",
     );
-    expect(await ask("/status/202", "shop.example.com", "-6")).toBe("status 202\n 202");
+    expect(await get("/status/202", "shop.example.com", "-6")).toBe("status 202\n 202");
     const { downstream_remote_address } = await mesh.accessOf("a", "/status/202");
     expect(downstream_remote_address).toStartWith(`${ADDRESS6.c}:`);
     const { downstream_peer_identity } = await mesh.accessOf("b", "/status/201");
@@ -219,10 +219,10 @@ describe.skipIf(!can)("an agent at the edge", () => {
   });
 
   test("tells of a port that another program has, and takes it once it is free", async () => {
-    const told = `another process has port ${TAKEN}`;
-    await eventually("the log names the port", () => mesh.log("agent-a").includes(told));
+    const text = `another process has port ${CONFLICT_PORT}`;
+    await eventually("the log names the port", () => mesh.log("agent-a").includes(text));
     holder.kill("SIGKILL");
-    const url = `http://${ADDRESS.a}:${TAKEN}/`;
+    const url = `http://${ADDRESS.a}:${CONFLICT_PORT}/`;
     await eventually("the agent listens there", async () => {
       const { stdout } = await mesh.hosts.run("c", ["curl", "-s", "-w", "%{http_code}", url], {
         uid: UID.outside,
@@ -232,23 +232,24 @@ describe.skipIf(!can)("an agent at the edge", () => {
   });
 
   test("ends the TLS of its clients, asks those of one host for a certificate, and passes others on", async () => {
-    const place = `${mesh.stateOf("agent-a")}/credentials`;
+    const credentialDir = `${mesh.stateOf("agent-a")}/credentials`;
     const files = mesh.hosts.directory;
-    const authority = await testAuthority();
+    const authority = await testCa();
     const client = await testLeaf(authority, ["spiffe://elsewhere/client"]);
     writeFileSync(`${files}/client.pem`, `${client.certificates.join("\n")}\n${client.keyPem}`);
-    const keep = (name: string, host: string) => keepCredential(place, name, authority, [host]);
+    const keep = (name: string, host: string) =>
+      writeCredential(credentialDir, name, authority, [host]);
     await keep("shop", "*.example.com");
     await keep("inner", "inner.example.com");
     writeFileSync(`${files}/authority.pem`, authority.pem);
     await mesh.apply(`${RESOURCES}---${TLS}`);
-    const secure = (host: string, ...words: readonly string[]) =>
-      ask("/status/201", host, "--cacert", `${files}/authority.pem`, ...words);
-    for (const words of [["--http1.1"], ["--http2"], ["--tls-max", "1.2"]])
-      expect(await secure("shop.example.com", ...words)).toBe("status 201\n 201");
+    const secure = (host: string, ...args: readonly string[]) =>
+      get("/status/201", host, "--cacert", `${files}/authority.pem`, ...args);
+    for (const args of [["--http1.1"], ["--http2"], ["--tls-max", "1.2"]])
+      expect(await secure("shop.example.com", ...args)).toBe("status 201\n 201");
     expect(await secure("inner.example.com")).toBe(" 000");
-    const shown = ["--cert", `${files}/client.pem`];
-    expect(await secure("inner.example.com", ...shown)).toBe("status 201\n 201");
+    const clientCertArgs = ["--cert", `${files}/client.pem`];
+    expect(await secure("inner.example.com", ...clientCertArgs)).toBe("status 201\n 201");
     expect(await secure("shop.example.com", "-H", "host: inner.example.com")).toEndWith("421");
     expect(await secure("unknown.example.org")).toBe(" 000");
   });
@@ -285,31 +286,40 @@ describe.skipIf(!can)("an agent at the edge", () => {
   test("tells the app whose certificate a client showed", async () => {
     // As the test before left it.
     const files = mesh.hosts.directory;
-    const shown = ["--cert", `${files}/client.pem`];
+    const clientCertArgs = ["--cert", `${files}/client.pem`];
     const client = new X509Certificate(readFileSync(`${files}/client.pem`));
     const hash = client.fingerprint256;
     const forged = ["-H", "x-forwarded-client-cert: Hash=1"];
     for (const version of ["--http1.1", "--http2"]) {
-      const way = ["--cacert", `${files}/authority.pem`, version, ...shown, ...forged];
-      const seen = await ask("/", "inner.example.com", ...way);
-      const told = JSON.parse(seen.slice(0, -3))["x-forwarded-client-cert"];
-      expect(told).toStartWith(`Hash=${hash.replaceAll(":", "").toLowerCase()};Cert="-----BEGIN`);
-      expect(told).toMatch(/;Subject="";URI=spiffe:\/\/elsewhere\/client,By=spiffe:[^,]+$/);
+      const way = ["--cacert", `${files}/authority.pem`, version, ...clientCertArgs, ...forged];
+      const seen = await get("/", "inner.example.com", ...way);
+      const text = JSON.parse(seen.slice(0, -3))["x-forwarded-client-cert"];
+      expect(text).toStartWith(`Hash=${hash.replaceAll(":", "").toLowerCase()};Cert="-----BEGIN`);
+      expect(text).toMatch(/;Subject="";URI=spiffe:\/\/elsewhere\/client,By=spiffe:[^,]+$/);
     }
   });
 
   test("leads calls out of the mesh, as its policies allow each caller", async () => {
     await mesh.meshctl("grant", "add", "b", "default/egress");
-    const program = `require("node:http").createServer((q, r) => r.end([q.socket.remoteAddress, q.headers.host, q.headers["x-envoy-mine"]].join(" "))).listen(${FAR})`;
+    const program = `require("node:http").createServer((q, r) => r.end([q.socket.remoteAddress, q.headers.host, q.headers["x-envoy-mine"]].join(" "))).listen(${EXTERNAL_PORT})`;
     mesh.hosts.spawn("c", ["node", "-e", program], { uid: UID.outside, log: "far" });
     await mesh.apply(`${RESOURCES}---${EGRESS}`);
     const call = async (uid: number): Promise<string> => {
       const field = ["-H", "x-envoy-mine: kept"]; // only clients from outside are not believed
-      const command = ["curl", "-s", "-m", "5", "-w", " %{http_code}", ...field, `http://${OUT}/`];
+      const command = [
+        "curl",
+        "-s",
+        "-m",
+        "5",
+        "-w",
+        " %{http_code}",
+        ...field,
+        `http://${EXTERNAL_HOST}/`,
+      ];
       return (await mesh.hosts.run("a", command, { uid })).stdout;
     };
-    expect(await call(UID.client)).toBe(`::ffff:${ADDRESS.b} ${OUT} kept 200`);
-    expect(await call(UID.stranger)).toEndWith(" 403");
+    expect(await call(UID.client)).toBe(`::ffff:${ADDRESS.b} ${EXTERNAL_HOST} kept 200`);
+    expect(await call(UID.unmanaged)).toEndWith(" 403");
   });
 
   test("carries WebSockets within TLS, and gRPC", async () => {
@@ -323,11 +333,11 @@ describe.skipIf(!can)("an agent at the edge", () => {
       mesh.hosts.spawn("b", ["node", program, "serve", `${port}`], as);
       await eventually(`${name} serves`, () => mesh.log(name).includes("serving"));
     }
-    const call = async (name: string, ...words: readonly string[]): Promise<unknown> => {
+    const call = async (name: string, ...args: readonly string[]): Promise<unknown> => {
       const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/${name}.ts`);
       // The certificate is for a name, and the client asks for an address.
       const env = { NODE_TLS_REJECT_UNAUTHORIZED: "0" };
-      const ran = await mesh.hosts.run("c", ["node", program, ...words], { uid: UID.outside, env });
+      const ran = await mesh.hosts.run("c", ["node", program, ...args], { uid: UID.outside, env });
       if (ran.code !== 0) throw new Error(`${name}: ${ran.stderr}`);
       return JSON.parse(ran.stdout);
     };
@@ -353,8 +363,8 @@ describe.skipIf(!can)("an agent at the edge", () => {
     await mesh.meshctl("grant", "add", "b", "default/egress");
     expect((await wall("-I")).code).toBe(0);
     await mesh.apply(`${RESOURCES}---${SITES}`);
-    const asked = await mesh.curl("http://web/status/203");
-    expect([asked.code, asked.body]).toEqual(["203", "status 203\n"]);
+    const response = await mesh.curl("http://web/status/203");
+    expect([response.code, response.body]).toEqual(["203", "status 203\n"]);
     const { downstream_peer_identity } = await mesh.accessOf("b", "/status/203");
     expect(downstream_peer_identity).toEndWith("/ns/default/sa/client");
     expect(await mesh.endpointsAt("a")).toContain(`, by gateway ${ADDRESS.b}:15443`);

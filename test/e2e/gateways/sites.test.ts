@@ -72,18 +72,18 @@ beforeAll(async () => {
   sites = await Sites.up(RESOURCES, accounts);
   for (const host of ["b1", "b2"] as const)
     sites.spawn(host, ["node", "-e", APP, host], { uid: UID.backend, log: `app-${host}` });
-  await eventually("the app answers", async () => (await ask(1))[0]?.status === "200");
+  await eventually("the app answers", async () => (await sendRequests(1))[0]?.status === "200");
 });
 afterAll(() => sites?.down());
 
-interface Answer {
+interface Reply {
   readonly by: string;
   readonly status: string;
   readonly seconds: number;
 }
 
 /** Each by a connection of its own, `pause` seconds apart. */
-async function ask(count: number, pause = 0): Promise<Answer[]> {
+async function sendRequests(count: number, pause = 0): Promise<Reply[]> {
   const curl = `curl -s -m 5 -w ' %{http_code} %{time_total}\\n' http://web/ || true`;
   const script = `for i in $(seq ${count}); do ${curl}; sleep ${pause}; done`;
   const { stdout } = await sites.run("a", ["sh", "-c", script], { uid: UID.client }, 110_000);
@@ -98,20 +98,30 @@ async function ask(count: number, pause = 0): Promise<Answer[]> {
 
 describe("a host of another network", () => {
   inFull("is reached by a gateway alone, with its policies", async () => {
-    const answers = await ask(30);
-    expect(answers.map(({ status }) => status)).toEqual(answers.map(() => "200"));
-    expect(new Set(answers.map(({ by }) => by))).toEqual(new Set(["b1", "b2"]));
+    const replies = await sendRequests(30);
+    expect(replies.map(({ status }) => status)).toEqual(replies.map(() => "200"));
+    expect(new Set(replies.map(({ by }) => by))).toEqual(new Set(["b1", "b2"]));
     const direct = ["curl", "-s", "-m", "1", `http://${SITE_ADDRESS.b1}:${BACKEND.http}/`];
     expect((await sites.run("a", direct, { uid: UID.client })).code).not.toBe(0);
     // A program of no workload has the host's identity, which the policy does not name.
     const other = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "http://web/"];
-    expect((await sites.run("a", other, { uid: UID.stranger })).stdout).toBe("403");
+    expect((await sites.run("a", other, { uid: UID.unmanaged })).stdout).toBe("403");
     expect(await sites.endpointsAt("a")).toContain(
       `by gateway ${PUBLIC.g1}:15443 or ${PUBLIC.g2}:15443`,
     );
     expect(await sites.membersAt("a")).not.toContain("b1");
-    const told = await sites.meshctl("explain", "--from", "client", "--to", "web", "--port", "80");
-    expect(told).toContain(`by its gateway ${PUBLIC.g1} port 15443 or ${PUBLIC.g2} port 15443`);
+    const explanation = await sites.meshctl(
+      "explain",
+      "--from",
+      "client",
+      "--to",
+      "web",
+      "--port",
+      "80",
+    );
+    expect(explanation).toContain(
+      `by its gateway ${PUBLIC.g1} port 15443 or ${PUBLIC.g2} port 15443`,
+    );
   });
 
   inFull("has its connections carried, too", async () => {
@@ -126,7 +136,7 @@ describe("a host of another network", () => {
     const hello = async (name: string): Promise<string> => {
       const way = ["-connect", `${PUBLIC.g1}:15443`, "-servername", name, "-alpn", "h2"];
       const command = ["openssl", "s_client", ...way];
-      const ran = await sites.run("a", command, { uid: UID.stranger, input: "x" });
+      const ran = await sites.run("a", command, { uid: UID.unmanaged, input: "x" });
       return `${ran.stdout}${ran.stderr}`;
     };
     const host = hostLabel("b1");
@@ -147,11 +157,11 @@ describe("a host of another network", () => {
   });
 
   inFull("is reached by another gateway when one dies", async () => {
-    const asked = ask(60, 0.1);
+    const pending = sendRequests(60, 0.1);
     await sites.cable("g1", "out");
-    const answers = await asked;
-    expect(answers.filter(({ status }) => status !== "200")).toHaveLength(0);
-    expect(Math.max(...answers.map(({ seconds }) => seconds))).toBeLessThan(4);
+    const replies = await pending;
+    expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
+    expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
     await sites.cable("g1", "in");
   });
 
@@ -165,18 +175,18 @@ describe("a host of another network", () => {
       setTimeout(() => { for (const s of left) console.log(s.by, "open"); process.exit(); }, 9000);`;
     const held = sites.run("a", ["node", "-e", program], { uid: UID.client });
     await new Promise((resolve) => setTimeout(resolve, 1_500));
-    const asked = ask(100, 0.1);
+    const pending = sendRequests(100, 0.1);
     await sites.cable("b1", "out");
-    const answers = await asked;
-    expect(answers.filter(({ status }) => status !== "200")).toHaveLength(0);
-    expect(Math.max(...answers.map(({ seconds }) => seconds))).toBeLessThan(4);
-    expect(answers.filter(({ seconds }) => seconds > 0.3).length).toBeLessThan(10);
+    const replies = await pending;
+    expect(replies.filter(({ status }) => status !== "200")).toHaveLength(0);
+    expect(Math.max(...replies.map(({ seconds }) => seconds))).toBeLessThan(4);
+    expect(replies.filter(({ seconds }) => seconds > 0.3).length).toBeLessThan(10);
     const ends = new Set((await held).stdout.trim().split("\n"));
     expect([...ends].sort()).toEqual(["b1 closed", "b2 open"]);
     await sites.cable("b1", "in");
     await eventually(
       "b1 answers again",
-      async () => (await ask(5)).some(({ by }) => by === "b1"),
+      async () => (await sendRequests(5)).some(({ by }) => by === "b1"),
       30_000,
     );
   });

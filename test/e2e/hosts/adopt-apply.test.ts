@@ -14,8 +14,8 @@ const test = fullTierTest(can);
 const [APPS, SHOP, TWIN] = [7400, 7500, 7600];
 const SECOND = ADDRESS.b.replace(/\d+$/, "22");
 /** An address of host c that b reaches by a route of its own. */
-const FAR = "10.80.0.3";
-const ROUTE = `${FAR}/32 via ${ADDRESS.c}`;
+const ROUTED_ADDRESS = "10.80.0.3";
+const ROUTE = `${ROUTED_ADDRESS}/32 via ${ADDRESS.c}`;
 const WITHIN = `${12 + Number(process.env["IRONMESH_PATIENCE"] ?? 1) * 3}s`;
 
 let mesh: Mesh;
@@ -44,7 +44,7 @@ metadata: { name: shop }
 spec:
   selector: { matchLabels: { app: shop } }
   rules:
-    - from: [{ source: { serviceAccounts: [client] } }, { source: { ipBlocks: [${FAR}] } }]`;
+    - from: [{ source: { serviceAccounts: [client] } }, { source: { ipBlocks: [${ROUTED_ADDRESS}] } }]`;
 
 const OTHER_YAML = `
 apiVersion: ironmesh.dev/v1
@@ -70,15 +70,15 @@ beforeAll(async () => {
   const env = { REFUSES: file("refuses") };
   mesh.hosts.spawn("b", ["node", apps, `${SHOP}`], { uid: UID.secureOne, log: "shop", env });
   writeFileSync(file("shop.yaml"), SHOP_YAML);
-  await sh("c", 0, `ip addr add ${FAR}/32 dev eth0`);
+  await sh("c", 0, `ip addr add ${ROUTED_ADDRESS}/32 dev eth0`);
   await sh("b", 0, `ip route add ${ROUTE}`);
   for (const port of [APPS, SHOP])
     await eventually("the apps", async () => (await status("c", UID.outside, port)) === "200");
 });
 afterAll(() => mesh?.down());
 
-const adoptShop = (...words: readonly string[]) =>
-  mesh.operate("adopt", "--apply", "-f", file("shop.yaml"), ...words);
+const adoptShop = (...args: readonly string[]) =>
+  mesh.operate("adopt", "--apply", "-f", file("shop.yaml"), ...args);
 const knowsShop = (): Promise<boolean> => mesh.vipOf("shop").then(Boolean, () => false);
 const takesShop = async (): Promise<boolean> =>
   (await sh("b", 0, "nft -s list ruleset; iptables-save")).includes(`${SHOP}`);
@@ -88,18 +88,18 @@ const untilPending = () =>
 /** The host, its caller and the server are as before the step. */
 async function expectUndone(): Promise<void> {
   await eventually("the undo", async () => !(await takesShop()) && !(await knowsShop()));
-  expect(await status("a", UID.stranger, SHOP)).toBe("200");
+  expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
   expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
   expect(await mesh.meshctl("grant", "list")).not.toContain("shop");
 }
 
 /** Returns what the command said of the failure. */
-async function sabotaged(sabotage: () => unknown, mend: () => unknown): Promise<string> {
+async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promise<string> {
   const adopting = adoptShop("--watch", "8s");
   await untilPending();
   await sabotage();
   const { code, stderr } = await adopting;
-  await mend();
+  await repair();
   expect(code).toBe(1);
   await expectUndone();
   return stderr;
@@ -132,7 +132,7 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
   expect(stdout).toContain(`port ${APPS + 2} ${caller}: TLS certificate`);
   expect(await sh("a", UID.versionTwo, EVERY_PORT)).toBe("200 200 220 hi");
   expect(await status("c", UID.outside, APPS)).toBe("200");
-  expect(await status("a", UID.stranger, APPS)).toBe("403");
+  expect(await status("a", UID.unmanaged, APPS)).toBe("403");
   writeFileSync(file("proposal.yaml"), yaml);
   await mesh.meshctl("diff", "-f", file("proposal.yaml"));
   expect(await mesh.meshctl("adopt", "--apply", "--yes")).toContain("nothing to do");
@@ -147,13 +147,13 @@ test("an app is probed at its own address, though another program has its port a
     new URL("../programs/adopt-apps.ts", import.meta.url).pathname,
   );
   const twins = [
-    [ADDRESS.b, UID.stranger],
+    [ADDRESS.b, UID.unmanaged],
     [SECOND, UID.versionTwo],
   ] as const;
   for (const [BIND, uid] of twins) {
     mesh.hosts.spawn("b", ["node", apps, `${TWIN}`], { uid, log: `twin-${uid}`, env: { BIND } });
-    const ask = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
-    await eventually("the twin", async () => (await sh("c", UID.outside, ask)) === "200");
+    const curl = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
+    await eventually("the twin", async () => (await sh("c", UID.outside, curl)) === "200");
   }
   await eventually(
     "the server stores the new address",
@@ -162,24 +162,26 @@ test("an app is probed at its own address, though another program has its port a
   );
   const yaml = SHOP_YAML.replaceAll("shop", "twin").replace(`${SHOP}`, `${TWIN}`);
   writeFileSync(file("twin.yaml"), yaml.replace(`${UID.secureOne}`, `${UID.versionTwo}`));
-  const said = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");
-  expect(said).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
+  const output = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");
+  expect(output).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
 });
 
 test("a step is undone when the app refuses its callers", async () => {
-  const said = await sabotaged(
+  const output = await sabotaged(
     () => writeFileSync(file("refuses"), ""),
     () => rmSync(file("refuses")),
   );
-  expect(said).toContain("for default/client on a: HTTP 200 before, HTTP 403 after");
+  expect(output).toContain("for default/client on a: HTTP 200 before, HTTP 403 after");
 });
 
 test("a step is undone when the route to a caller is removed", async () => {
-  const said = await sabotaged(
+  const output = await sabotaged(
     () => sh("b", 0, `ip route del ${ROUTE}`),
     () => sh("b", 0, `ip route add ${ROUTE}`),
   );
-  expect(said).toContain(`the route to ${FAR}: via ${ADDRESS.c} dev eth0 before, no route after`);
+  expect(output).toContain(
+    `the route to ${ROUTED_ADDRESS}: via ${ADDRESS.c} dev eth0 before, no route after`,
+  );
 });
 
 test("a step is undone when its policy refuses a caller that was not observed", async () => {
@@ -232,6 +234,6 @@ test("an operator undoes or confirms a step sooner, and a second one is refused"
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   mesh.startAgent("b");
   await mesh.untilServing("b");
-  expect(await status("c", UID.outside, SHOP, `--interface ${FAR}`)).toBe("200");
+  expect(await status("c", UID.outside, SHOP, `--interface ${ROUTED_ADDRESS}`)).toBe("200");
   expect(await status("c", UID.outside, SHOP)).toBe("403");
 });

@@ -20,10 +20,10 @@ afterAll(() => mesh?.down());
 
 /** Its status, and the id of the decision that refused it. */
 async function call(host: HostName, uid: number): Promise<string> {
-  const words = ["-s", "-m", "5", "-o", "/dev/null"];
-  const shown = ["-w", "%{http_code} %header{x-ironmesh-decision}"];
+  const args = ["-s", "-m", "5", "-o", "/dev/null"];
+  const writeOut = ["-w", "%{http_code} %header{x-ironmesh-decision}"];
   const url = `http://${ADDRESS.b}:${PORT}/`;
-  return (await mesh.hosts.run(host, ["curl", ...words, ...shown, url], { uid })).stdout.trim();
+  return (await mesh.hosts.run(host, ["curl", ...args, ...writeOut, url], { uid })).stdout.trim();
 }
 
 test.skipIf(!can)(
@@ -44,14 +44,12 @@ test.skipIf(!can)(
     expect([await tables("a"), await tables("b")]).toEqual([0, 0]); // nothing stays
 
     const { stdout: yaml } = await mesh.adopt("a", file("a"), file("b"));
-    const grants = [...yaml.matchAll(/^# +meshctl (grant add .*)$/gm)].map(
-      ([, words = ""]) => words,
-    );
+    const grants = [...yaml.matchAll(/^# +meshctl (grant add .*)$/gm)].map(([, args = ""]) => args);
     expect(grants.toSorted()).toEqual([
       `grant add a default/uid-${UID.versionTwo}`,
       `grant add b default/uid-${UID.versionOne}`,
     ]);
-    for (const words of grants) await mesh.meshctl(...words.split(" "));
+    for (const args of grants) await mesh.meshctl(...args.split(" "));
     await mesh.apply(yaml);
 
     await eventually(
@@ -59,7 +57,7 @@ test.skipIf(!can)(
       async () => (await call("a", UID.versionTwo)) === "200",
     );
     expect(await call("c", UID.outside)).toBe("200");
-    const [code, decision = ""] = (await call("a", UID.stranger)).split(" ");
+    const [code, decision = ""] = (await call("a", UID.unmanaged)).split(" ");
     expect(code).toBe("403");
     expect(await mesh.meshctl("explain", decision)).toContain(
       `AuthorizationPolicy default/uid-${UID.versionOne}`,

@@ -72,15 +72,15 @@ const WAYS: { readonly [way in keyof typeof PORTS]: (to: string) => string } = {
   udp: (to) => `exec 3<>/dev/udp/${to}/${PORTS.udp}; echo >&3; timeout 1 head -n 1 <&3`,
 };
 
-async function ask(hosts: Hosts): Promise<Map<string, string>> {
-  const answers = new Map<string, string>();
+async function probe(hosts: Hosts): Promise<Map<string, string>> {
+  const results = new Map<string, string>();
   for (const [name, host, addresses] of CALLERS)
     for (const to of addresses)
       for (const [way, script] of Object.entries(WAYS)) {
         // The app's socket answers from the host's first address, as most do.
         if (way === "udp" && to === SECOND) continue;
         const { stdout } = await hosts.run(host, ["bash", "-c", script(to)], { uid: UID.outside });
-        answers.set(`${name} asks ${to} by ${way}`, stdout.trim());
+        results.set(`${name} asks ${to} by ${way}`, stdout.trim());
       }
   for (const [name, host] of CALLERS)
     for (const [to, port, whose] of [
@@ -89,31 +89,31 @@ async function ask(hosts: Hosts): Promise<Map<string, string>> {
       [ADDRESS.b, OF_ROOT, "root"],
       [ADDRESS6.b, OF_ROOT, "root"],
     ] as const) {
-      const { stdout } = await hosts.run(host, ["bash", "-c", hear(to, port)], {
+      const { stdout } = await hosts.run(host, ["bash", "-c", readScript(to, port)], {
         uid: UID.outside,
       });
-      answers.set(`${name} asks ${to} by a port of ${whose}`, stdout.trim());
+      results.set(`${name} asks ${to} by a port of ${whose}`, stdout.trim());
     }
-  await askOfContainers(hosts, answers);
-  return answers;
+  await probeContainers(hosts, results);
+  return results;
 }
 
-const hear = (to: string, port: number): string =>
+const readScript = (to: string, port: number): string =>
   `exec 3<>/dev/tcp/${to}/${port}; timeout 2 cat <&3`;
 
-async function askOfContainers(hosts: Hosts, answers: Map<string, string>): Promise<void> {
-  const ofRoot = await container.exec("bash", "-c", hear(ADDRESS.b, OF_ROOT));
-  answers.set("a container asks a port of root", ofRoot.trim());
+async function probeContainers(hosts: Hosts, results: Map<string, string>): Promise<void> {
+  const ofRoot = await container.exec("bash", "-c", readScript(ADDRESS.b, OF_ROOT));
+  results.set("a container asks a port of root", ofRoot.trim());
   for (const to of ["172.17.0.1", ADDRESS.b])
     for (const way of ["http", "tcp"] as const)
-      answers.set(
+      results.set(
         `a container asks ${to} by ${way}`,
         (await container.exec("bash", "-c", WAYS[way](to))).trim(),
       );
   for (const [name, host] of CALLERS) {
     const command = ["curl", "-s", "-m", "5", `http://${ADDRESS.b}:${PUBLISHED}/`];
     const { stdout } = await hosts.run(host, command, { uid: UID.outside });
-    answers.set(`${name} asks a container's port`, stdout.trim());
+    results.set(`${name} asks a container's port`, stdout.trim());
   }
 }
 
@@ -145,16 +145,16 @@ beforeAll(async () => {
       [UID.datagrams, ADDRESS.b],
       [UID.backend, SECOND],
     ] as const) {
-      const answer = `require("node:net").createServer((socket) => socket.on("error", () => {}).end("${address}")).listen(${SHARED}, "${address}")`;
-      hosts.spawn("b", ["node", "-e", answer], { uid, log: `at-${address}` });
+      const result = `require("node:net").createServer((socket) => socket.on("error", () => {}).end("${address}")).listen(${SHARED}, "${address}")`;
+      hosts.spawn("b", ["node", "-e", result], { uid, log: `at-${address}` });
     }
-    const sayCaller = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
-    hosts.spawn("b", ["node", "-e", sayCaller], { uid: 0, log: "of-root" });
+    const echoAddressScript = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
+    hosts.spawn("b", ["node", "-e", echoAddressScript], { uid: 0, log: "of-root" });
     await eventually("the app answers", async () => {
-      const asked = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
-      return asked.code === 0;
+      const query = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
+      return query.code === 0;
     });
-    before = await ask(hosts);
+    before = await probe(hosts);
   });
   await mesh.apply(SERVICE);
 });
@@ -165,12 +165,12 @@ afterAll(async () => {
 
 describe.skipIf(!can)("before and after a service is declared", () => {
   test("an app sees the same callers, but for what is listed", async () => {
-    expect([...before].filter(([, answer]) => answer === "")).toEqual([]);
+    expect([...before].filter(([, result]) => result === "")).toEqual([]);
     const path = new URL("./before-after.txt", import.meta.url).pathname;
     const differences = async () => {
-      const after = await ask(mesh.hosts);
-      const lines = [...before].flatMap(([asked, was]) =>
-        after.get(asked) === was ? [] : [`${asked}: ${was} -> ${after.get(asked) || "nothing"}`],
+      const after = await probe(mesh.hosts);
+      const lines = [...before].flatMap(([query, was]) =>
+        after.get(query) === was ? [] : [`${query}: ${was} -> ${after.get(query) || "nothing"}`],
       );
       return new KnownDifferences(path).at("declared", lines);
     };
@@ -189,14 +189,14 @@ describe.skipIf(!can)("before and after a service is declared", () => {
       ...["ip", "-n", mesh.hosts.namespaceOf("a")],
       ...["addr", "add", `${chosen}/24`, "dev", "eth0"],
     ]);
-    const ask = ["curl", "-s", "-m", "5", "--interface", chosen];
+    const probe = ["curl", "-s", "-m", "5", "--interface", chosen];
     const to = `telnet://${ADDRESS.b}:${PORTS.tcp}`;
-    const say = `const socket = require("dgram").createSocket("udp4");
+    const sendScript = `const socket = require("dgram").createSocket("udp4");
       socket.on("message", (text) => process.exit(process.stdout.write(text) ? 0 : 1));
       socket.bind(0, "${chosen}", () => socket.send("x", ${PORTS.udp}, "${ADDRESS.b}"));`;
     for (const command of [
-      [...ask, to],
-      ["timeout", "5", "node", "-e", say],
+      [...probe, to],
+      ["timeout", "5", "node", "-e", sendScript],
     ]) {
       const { stdout } = await mesh.hosts.run("a", command, { uid: UID.outside });
       expect(stdout.trim()).toBe(chosen);
@@ -210,10 +210,10 @@ describe.skipIf(!can)("before and after a service is declared", () => {
       mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.ip_local_port_range=${ports}`], { uid: 0 });
     await range("50000 50199");
     const outside = await mesh.remote("c", UID.outside);
-    const answered = await outside.run(
+    const served = await outside.run(
       async (kit, host, port) => {
         let count = 0;
-        for (let turn = 0; turn < 50; turn++) {
+        for (let round = 0; round < 50; round++) {
           const texts = Array.from({ length: 20 }, () => kit.converse({ host, port, send: "" }));
           for (const { text } of await Promise.all(texts)) if (text !== "") count++;
         }
@@ -223,13 +223,13 @@ describe.skipIf(!can)("before and after a service is declared", () => {
       PORTS.tcp,
     );
     await range("32768 60999");
-    expect(answered).toBe(1_000);
+    expect(served).toBe(1_000);
   });
 
   test("where the host cannot show callers, apps see an address that nobody trusts, and the host says so", async () => {
     const accept = (is: 0 | 1) =>
       mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.tcp_fwmark_accept=${is}`], { uid: 0 });
-    const asked = async (to: string) => {
+    const query = async (to: string) => {
       const { stdout } = await mesh.hosts.run("c", ["bash", "-c", WAYS.tcp(to)], { uid: 0 });
       return stdout.trim();
     };
@@ -237,11 +237,11 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     // This host lets its agent write sysctls, so a new version sets it again.
     await eventually("the reserved addresses", async () => {
       await accept(0);
-      const seen = [await asked(ADDRESS.b), await asked(ADDRESS6.b)];
+      const seen = [await query(ADDRESS.b), await query(ADDRESS6.b)];
       const { stdout } = await mesh.check("b");
       return seen.join() === `${reserved},2001:2::fffe` && stdout.includes(`apps see ${reserved}`);
     });
     await accept(1);
-    await eventually("the caller", async () => (await asked(ADDRESS.b)) === ADDRESS.c);
+    await eventually("the caller", async () => (await query(ADDRESS.b)) === ADDRESS.c);
   });
 });

@@ -17,13 +17,13 @@ afterAll(() => mesh?.down());
 /** Of the machine that runs the tests, not of the mesh: who keeps its clock, what else it is doing. */
 const OF_THE_MACHINE = ["daemon", "process", "demo"];
 
-interface Told {
+interface CheckResult {
   readonly code: number;
   readonly tookMs: number;
   readonly problems: readonly Finding[];
   readonly all: readonly Finding[];
 }
-async function check(host: Member): Promise<Told> {
+async function check(host: Member): Promise<CheckResult> {
   const { code, stdout, tookMs } = await mesh.check(host);
   const { findings: all } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
   const problems = all.filter(

@@ -4,7 +4,7 @@ import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { addContainer, type Container } from "../support/container.ts";
 import { talk } from "../support/echo-client.ts";
 import { Mesh } from "../support/mesh.ts";
-import { BACKEND, NOBODY, UID } from "../support/ports.ts";
+import { BACKEND, CLOSED_PORT, UID } from "../support/ports.ts";
 
 setDefaultTimeout(60_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("containers"));
@@ -126,7 +126,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       const remote = await container.remote();
       for (const [host, port] of [
         ["web", 82],
-        [ADDRESS.b, NOBODY],
+        [ADDRESS.b, CLOSED_PORT],
       ] as const) {
         const { how, ms } = await remote.run(
           (kit, to, at) => kit.converse({ host: to, port: at }),
@@ -149,9 +149,9 @@ for (const backend of can ? ["iptables", "nft"] : [])
         expect(await talk(remote, to, to.host, "one")).toBe("one");
         await flush();
         expect(await talk(remote, to, to.host, "two")).toBe("two");
-        const answered = talk(remote, to, to.host, "three");
+        const pendingReply = talk(remote, to, to.host, "three");
         await flush();
-        expect(await answered).toBe("three");
+        expect(await pendingReply).toBe("three");
       }
     });
 
@@ -166,20 +166,20 @@ for (const backend of can ? ["iptables", "nft"] : [])
         { host: ADDRESS.b, port: BACKEND.echo, from },
         { host: ADDRESS.b, port: BACKEND.http, from },
       ] as const;
-      const ask = "GET /status/201 HTTP/1.1\r\nhost: web\r\n\r\n";
+      const request = "GET /status/201 HTTP/1.1\r\nhost: web\r\n\r\n";
       const isServed = expect.stringContaining("HTTP/1.1 201");
       expect(await talk(remote, first, "first", "one")).toBe("one");
-      expect(await talk(remote, second, "second", ask)).toEqual(isServed);
+      expect(await talk(remote, second, "second", request)).toEqual(isServed);
       await flush();
       expect(
         await Promise.all([
-          talk(remote, second, "second", ask),
+          talk(remote, second, "second", request),
           talk(remote, first, "first", "two"),
         ]),
       ).toEqual([isServed, "two"]);
       await remote.run((kit) => void kit.sockets.get("first")?.destroy());
       await flush();
-      expect(await talk(remote, second, "second", ask)).toEqual(isServed);
+      expect(await talk(remote, second, "second", request)).toEqual(isServed);
       expect((await onB("nft", "list", "table", "inet", "probe")).stdout).toContain("packets 0 ");
       await onB("nft", "delete", "table", "inet", "probe");
     });
@@ -203,8 +203,8 @@ for (const backend of can ? ["iptables", "nft"] : [])
         await mesh.apply(datagrams);
         const remote = await container.remote();
         const vip = await eventually("the address of logs", async () => {
-          const answer = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
-          return answer.startsWith("240.") && answer;
+          const reply = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
+          return reply.startsWith("240.") && reply;
         });
         for (const [host, port] of [
           [vip, 514],
@@ -224,37 +224,37 @@ for (const backend of can ? ["iptables", "nft"] : [])
     test("a published port of datagrams answers the same callers, before and after it is declared", async () => {
       const server = await addContainer(mesh.hosts, "b", 1);
       await server.publishDatagrams(PUBLISHED_DATAGRAMS);
-      const ask = async (): Promise<readonly string[]> => {
+      const request = async (): Promise<readonly string[]> => {
         const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED_DATAGRAMS}; echo hello >&3; timeout 1 head -c 9 <&3`;
-        const asked = (["a", "b", "c"] as const).map((host) =>
+        const pending = (["a", "b", "c"] as const).map((host) =>
           mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside }),
         );
-        return (await Promise.all(asked)).map(({ stdout }) => stdout.trim());
+        return (await Promise.all(pending)).map(({ stdout }) => stdout.trim());
       };
       const before = [ADDRESS.a, ADDRESS.b, ADDRESS.c];
       // A bridge takes a moment to forward.
-      await eventually("all are answered", async () => (await ask()).join() === before.join());
+      await eventually("all are answered", async () => (await request()).join() === before.join());
       await mesh.apply(publishedDatagrams);
-      expect(await ask()).toEqual(before);
+      expect(await request()).toEqual(before);
       await server.remove();
     });
 
     test("a published port answers the same callers, before and after it is declared", async () => {
       const server = await addContainer(mesh.hosts, "b");
       await server.publish(PUBLISHED);
-      const ask = async (): Promise<readonly string[]> => {
+      const request = async (): Promise<readonly string[]> => {
         const url = `http://${ADDRESS.b}:${PUBLISHED}/`;
         const curl = ["curl", "-s", "-m", "5", url];
-        const asked = (["a", "b", "c"] as const).map((host) =>
+        const pending = (["a", "b", "c"] as const).map((host) =>
           mesh.hosts.run(host, curl, { uid: UID.outside }),
         );
-        return (await Promise.all(asked)).map(({ stdout }) => stdout.trim());
+        return (await Promise.all(pending)).map(({ stdout }) => stdout.trim());
       };
-      const before = await ask();
+      const before = await request();
       expect(before).toEqual([ADDRESS.a, ADDRESS.b, ADDRESS.c]);
       for (const protocol of ["HTTP", "TCP"]) {
         await mesh.apply(published(protocol));
-        expect([protocol, await ask()]).toEqual([protocol, before]);
+        expect([protocol, await request()]).toEqual([protocol, before]);
         expect(await container.curl(`http://published:${PUBLISHED}/`)).toBe(`${ADDRESS.a}\n`);
         // By the bridge that both are on.
         expect(await server.curl(`http://${GATEWAY}:${PUBLISHED}/`)).toBe(`${GATEWAY}\n`);

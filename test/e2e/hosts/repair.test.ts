@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { talk as talkTo } from "../support/echo-client.ts";
-import { WALL_PORTS, Wall } from "../support/port-access.ts";
+import { APP_PORTS, PortAccessLab } from "../support/port-access.ts";
 import { BACKEND, UID } from "../support/ports.ts";
 
 setDefaultTimeout(60_000);
@@ -50,13 +50,13 @@ const CHANGES: Readonly<Record<string, string>> = {
 
 for (const backend of can ? (["iptables", "nft"] as const) : [])
   describe(`other programs change a host whose redirect is made by ${backend}`, () => {
-    let wall: Wall;
+    let lab: PortAccessLab;
     let client: Remote;
     beforeAll(async () => {
-      wall = await Wall.up(backend);
-      client = await wall.mesh.remote("a", UID.client);
+      lab = await PortAccessLab.up(backend);
+      client = await lab.mesh.remote("a", UID.client);
     });
-    afterAll(() => wall?.down());
+    afterAll(() => lab?.down());
 
     /** Calls again and again, each time by a new connection; returns the longest time without an answer. Calls do not wait for each other: a lost
      *  packet, which TCP repeats after a second, delays one of them. */
@@ -64,18 +64,18 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       client.run(
         async (kit, host, number, durationMs) => {
           const startMs = performance.now();
-          let answeredMs = startMs;
+          let respondedMs = startMs;
           let longestMs = 0;
           for (let i = 0; performance.now() - startMs < durationMs; i++) {
             const send = `GET /word-client-http-${i}. HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
             void kit.converse({ host, port: number, send, until: "heard" }).then(({ how }) => {
               if (how !== "enough") return;
-              longestMs = Math.max(longestMs, performance.now() - answeredMs);
-              answeredMs = performance.now();
+              longestMs = Math.max(longestMs, performance.now() - respondedMs);
+              respondedMs = performance.now();
             });
             await kit.sleep(50);
           }
-          return Math.max(longestMs, performance.now() - answeredMs);
+          return Math.max(longestMs, performance.now() - respondedMs);
         },
         ADDRESS.b,
         port,
@@ -86,69 +86,69 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       talkTo(client, { host: ADDRESS.b, port: BACKEND.echo }, connection, text);
 
     /** Others try all the time; returns what of it the app heard. */
-    const heardOfStrangers = async (until: Promise<unknown>): Promise<readonly string[]> => {
+    const leakedMessages = async (until: Promise<unknown>): Promise<readonly string[]> => {
       let isOver = false;
       void until.then(() => {
         isOver = true;
       });
       const attempts = () =>
         (["stranger", "neighbour", "guest"] as const).flatMap((caller) =>
-          (["http", "tcp", "udp"] as const).flatMap((port) => wall.attemptsOf(caller, port)),
+          (["http", "tcp", "udp"] as const).flatMap((port) => lab.attemptsOf(caller, port)),
         );
       for (let left = attempts(); !isOver; left = left.length > 1 ? left.slice(1) : attempts())
-        if (left[0] !== undefined) await wall.try(left[0]);
-      return (await wall.heard()).filter((word) => !word.startsWith("word-client-"));
+        if (left[0] !== undefined) await lab.try(left[0]);
+      return (await lab.takeReceived()).filter((word) => !word.startsWith("word-client-"));
     };
 
     for (const host of ["a", "b"] as const)
       for (const [what, script] of Object.entries(CHANGES))
         test(`${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
-          const calls = longestGap(WALL_PORTS.http, 3_000);
-          const heard = heardOfStrangers(calls);
-          const changed = await wall.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
+          const calls = longestGap(APP_PORTS.http, 3_000);
+          const leaked = leakedMessages(calls);
+          const changed = await lab.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
           const gap = await calls;
           expect(changed).toMatchObject({ code: 0 });
-          expect(await heard).toEqual([]);
+          expect(await leaked).toEqual([]);
           expect(gap).toBeLessThan(1_000);
           await eventually("everything is as planned", async () =>
-            (await wall.mesh.redirect(host, "status")).stdout.includes("as planned"),
+            (await lab.mesh.redirect(host, "status")).stdout.includes("as planned"),
           );
         });
 
     test("connections that conntrack forgot go on, whichever end speaks first, and no byte passes the agent", async () => {
       const port = BACKEND.echo;
       const count = `table inet probe { chain in { type filter hook prerouting priority -300; iifname != "lo" tcp dport ${port} counter; }; }`;
-      const onB = (...command: readonly string[]) => wall.mesh.hosts.run("b", command, { uid: 0 });
+      const onB = (...command: readonly string[]) => lab.mesh.hosts.run("b", command, { uid: 0 });
       expect((await onB("nft", count)).stderr).toBe("");
       expect(await talk("idle", "one")).toBe("one");
-      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
       const fromMs = performance.now();
       expect(await talk("idle", "two")).toBe("two");
       expect(performance.now() - fromMs).toBeLessThan(1_000);
       // The answer finds its way back alone: what asked for it had passed before.
-      const answered = talk("idle", "three");
-      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
-      expect(await answered).toBe("three");
+      const pendingReply = talk("idle", "three");
+      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await pendingReply).toBe("three");
       expect((await onB("nft", "list", "table", "inet", "probe")).stdout).toContain("packets 0 ");
       await onB("nft", "delete", "table", "inet", "probe");
     });
 
     test("so do connections that have one port, as those to different places may", async () => {
       const from = 40_000;
-      const places = [BACKEND.http, BACKEND.echo].map((port) => ({ host: ADDRESS.b, port, from }));
-      const ask = "GET / HTTP/1.1\r\nhost: backend\r\n\r\n";
-      const answers = async () =>
-        (await Promise.all(places.map((to) => talkTo(client, to, `twin ${to.port}`, ask)))).map(
-          (answer) => /^(?:HTTP\/1\.1|GET)(?= )/.exec(answer)?.[0] ?? answer,
-        );
-      expect(await answers()).toEqual(["HTTP/1.1", "GET"]);
-      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
-      expect(await answers()).toEqual(["HTTP/1.1", "GET"]);
+      const targets = [BACKEND.http, BACKEND.echo].map((port) => ({ host: ADDRESS.b, port, from }));
+      const request = "GET / HTTP/1.1\r\nhost: backend\r\n\r\n";
+      const replies = async () =>
+        (
+          await Promise.all(targets.map((to) => talkTo(client, to, `twin ${to.port}`, request)))
+        ).map((reply) => /^(?:HTTP\/1\.1|GET)(?= )/.exec(reply)?.[0] ?? reply);
+      expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
+      await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
     });
 
     test("a caller that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
       const onA = async (command: string) =>
-        (await wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
+        (await lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
       const timeouts = (seconds: number) =>
         onA(
           `sysctl -w net.ipv4.tcp_fin_timeout=${seconds} net.netfilter.nf_conntrack_tcp_timeout_close_wait=${seconds}`,
@@ -163,14 +163,14 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
             socket.write("GET /word-client-http-1. HTTP/1.0\r\nhost: vault\r\n\r\n");
           }),
         ADDRESS.b,
-        WALL_PORTS.http,
+        APP_PORTS.http,
       );
       const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
       await eventually("the agent's end and the entry expire", async () => !(await onA(left)));
       await timeouts(60);
       // Host c sees every packet between the two others.
       const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
-      const onC = (command: string) => wall.mesh.hosts.run("c", ["nft", command], { uid: 0 });
+      const onC = (command: string) => lab.mesh.hosts.run("c", ["nft", command], { uid: 0 });
       expect((await onC(counter)).stderr).toBe("");
       await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
       await eventually("the reset", async () => !(await onA(`ss -Htna sport = :${from}`)));
@@ -178,13 +178,13 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
     });
 
     test("a plaintext connection that is older than the agent, and than conntrack, goes on", async () => {
-      const onA = (command: string) => wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
-      await wall.mesh.kill("a");
-      expect((await wall.mesh.redirect("a", "remove")).stderr).toBe("");
+      const onA = (command: string) => lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
+      await lab.mesh.kill("a");
+      expect((await lab.mesh.redirect("a", "remove")).stderr).toBe("");
       await onA("conntrack -F");
       expect(await talk("older", "before")).toBe("before");
-      wall.mesh.startAgent("a");
-      await wall.mesh.untilServing("a");
+      lab.mesh.startAgent("a");
+      await lab.mesh.untilServing("a");
       expect(await talk("older", "after")).toBe("after");
       await onA("conntrack -F");
       expect(await talk("older", "later")).toBe("later");
@@ -192,14 +192,14 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
 
     test("names of the mesh resolve within a second after resolv.conf names another resolver", async () => {
       const resolver = "10.79.1.53";
-      await wall.mesh.hosts.run("c", ["ip", "addr", "add", `${resolver}/24`, "dev", "eth0"], {
+      await lab.mesh.hosts.run("c", ["ip", "addr", "add", `${resolver}/24`, "dev", "eth0"], {
         uid: 0,
       });
-      await wall.mesh.world.run((kit, address) => kit.serveNames(address, "192.0.2.54"), resolver);
+      await lab.mesh.world.run((kit, address) => kit.serveNames(address, "192.0.2.54"), resolver);
       const resolve = (name: string): Promise<string> =>
-        client.run((kit, ...question) => kit.query(...question), resolver, name, undefined, 300);
+        client.run((kit, ...args) => kit.query(...args), resolver, name, undefined, 300);
       expect(await resolve("vault")).toBe("none");
-      const file = `/etc/netns/${wall.mesh.hosts.namespaceOf("a")}/resolv.conf`;
+      const file = `/etc/netns/${lab.mesh.hosts.namespaceOf("a")}/resolv.conf`;
       writeFileSync(file, "");
       writeFileSync(file, `nameserver ${resolver}\n`);
       const fromMs = performance.now();

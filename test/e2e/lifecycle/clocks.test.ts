@@ -99,7 +99,7 @@ if (isFull)
         expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
         expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
         const there = await mesh.status("b");
-        expect(there?.troubles?.[0]?.found).toMatch(
+        expect(there?.warnings?.[0]?.found).toMatch(
           new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
         );
         // An agent that has just begun to listen says nothing of others yet.
@@ -111,6 +111,6 @@ if (isFull)
         setClock(0);
         await eventually("it is back", async () => (await hostB())?.clockAheadMs === undefined);
         await eventually("both serve again", async () => (await calls(20)).byB > 0, 30_000);
-        expect((await mesh.status("b"))?.troubles).toEqual([]);
+        expect((await mesh.status("b"))?.warnings).toEqual([]);
       });
   });

@@ -43,8 +43,8 @@ describe.skipIf(!can)("a copy of a serving machine", () => {
     expect(refused.copies).toMatchObject([{ address: ADDRESS.c }]);
     expect(new Set(await pages(150))).toEqual(new Set(["200"]));
     expect((await status()).version).toBe(version);
-    const shown = await mesh.meshctl("status");
-    expect(shown).toContain(`a copy of this machine at ${ADDRESS.c} is refused`);
+    const output = await mesh.meshctl("status");
+    expect(output).toContain(`a copy of this machine at ${ADDRESS.c} is refused`);
     const there = await mesh.statusOfCopy();
     expect(there.code).toBe(1);
     expect(there.stdout).toContain(`another machine serves as b, at ${ADDRESS.b}`);
@@ -89,12 +89,12 @@ describe.skipIf(!can)("a copy of a serving machine", () => {
 });
 
 /** As root of host b. */
-const ip = async (...words: readonly string[]): Promise<void> => {
-  const { code, stderr } = await mesh.hosts.run("b", ["ip", ...words], {
+const ip = async (...args: readonly string[]): Promise<void> => {
+  const { code, stderr } = await mesh.hosts.run("b", ["ip", ...args], {
     uid: 0,
     capabilities: ["net_admin"],
   });
-  expect(`${words.join(" ")}: ${code} ${stderr}`).toBe(`${words.join(" ")}: 0 `);
+  expect(`${args.join(" ")}: ${code} ${stderr}`).toBe(`${args.join(" ")}: 0 `);
 };
 const SECOND = "10.79.1.22";
 

@@ -11,13 +11,13 @@ const SSH_PORT = 22;
 const can = await canRun("lives of agents, servers and sessions");
 let mesh: Mesh;
 let client: Remote;
-let stranger: Remote;
+let unmanaged: Remote;
 
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up();
   client = await mesh.remote("a", UID.client);
-  stranger = await mesh.remote("a", UID.stranger);
+  unmanaged = await mesh.remote("a", UID.unmanaged);
 });
 afterAll(() => mesh?.down());
 
@@ -25,8 +25,8 @@ const query = (name: string, socket?: string): Promise<string> =>
   client.run((kit, server, n, s) => kit.query(server, n, s, 300), ADDRESS.c, name, socket);
 
 /** Keeps a session open and says one line on it; what comes back within a second. */
-const say = (who: Remote, session: string, line: string): Promise<string> =>
-  who.run(
+const send = (remote: Remote, session: string, line: string): Promise<string> =>
+  remote.run(
     (kit, name, text) =>
       new Promise<string>((resolve) => {
         const socket = kit.sockets.get(name);
@@ -45,19 +45,19 @@ const say = (who: Remote, session: string, line: string): Promise<string> =>
 describe.skipIf(!can)("a live session to an undeclared port, as SSH is", () => {
   test("survives redirect apply, mode all, and remove, in both directions", async () => {
     const [there, here] = [await mesh.remote("c", 0), await mesh.remote("a", 0)];
-    for (const who of [there, here]) {
-      await who.run(async (kit, port) => {
+    for (const remote of [there, here]) {
+      await remote.run(async (kit, port) => {
         const server = kit.createServer((socket) => socket.pipe(socket));
         await new Promise<void>((resolve) => server.listen(port, "::", resolve));
       }, SSH_PORT);
     }
     const sessions = [
-      [stranger, ADDRESS.c],
+      [unmanaged, ADDRESS.c],
       [there, ADDRESS.a],
     ] as const;
     expect((await mesh.redirect("a", "remove")).code).toBe(0);
-    for (const [who, host] of sessions) {
-      await who.run(
+    for (const [remote, host] of sessions) {
+      await remote.run(
         (kit, h, port) => {
           const socket = kit.connect(port, h);
           socket.on("error", () => {});
@@ -68,12 +68,14 @@ describe.skipIf(!can)("a live session to an undeclared port, as SSH is", () => {
         SSH_PORT,
       );
     }
-    for (const words of [["apply"], ["apply", "--mode", "all"], ["apply"], ["remove"], ["apply"]]) {
-      const [verb = "", ...rest] = words;
+    for (const args of [["apply"], ["apply", "--mode", "all"], ["apply"], ["remove"], ["apply"]]) {
+      const [verb = "", ...rest] = args;
       const { code, stderr } = await mesh.redirect("a", verb, ...rest);
-      expect(`${words.join(" ")} ${code} ${stderr}`).toBe(`${words.join(" ")} 0 `);
-      for (const [who] of sessions)
-        expect(await say(who, "ssh", `after ${words.join(" ")}`)).toBe(`after ${words.join(" ")}`);
+      expect(`${args.join(" ")} ${code} ${stderr}`).toBe(`${args.join(" ")} 0 `);
+      for (const [remote] of sessions)
+        expect(await send(remote, "ssh", `after ${args.join(" ")}`)).toBe(
+          `after ${args.join(" ")}`,
+        );
     }
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     // The agent renews DNS capture every 300 ms, and finds its set made anew.

@@ -4,13 +4,13 @@ import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
-import { keepCredential } from "../../support/gateway/credential-files.ts";
+import { writeCredential } from "../../support/gateway/credential-files.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import { BEFORE_LINKS, olderExecutable } from "../../support/hosts/older-executable.ts";
-import { testAuthority } from "../../support/security/test-pki.ts";
+import { testCa } from "../../support/security/test-pki.ts";
 import type { HeldStream } from "../programs/held-streams.ts";
 import { addContainer, type Container } from "../support/container.ts";
-import { EDGE } from "../support/gateway-mesh.ts";
+import { GATEWAY_WORKLOAD } from "../support/gateway-mesh.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
 import { peerWorkload } from "../support/peer-servers.ts";
 import { BACKEND, PEERS, UID } from "../support/ports.ts";
@@ -38,7 +38,7 @@ spec:
   gateways: [${gateway}]
   tcp: [{ route: [{ destination: { host: raw, port: { number: 9000 } } }] }]
 ---`;
-const GATEWAYS = `${EDGE}
+const GATEWAYS = `${GATEWAY_WORKLOAD}
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: egress, labels: { istio: egressgateway } }
@@ -78,16 +78,16 @@ let holders = 0;
 
 if (can)
   beforeAll(async () => {
-    const words = ["--drain-seconds", "1", "--workers", "3"];
-    mesh = await Mesh.up(["--upgrade-processes-max", "2"], words, [], undefined, async (hosts) => {
+    const args = ["--drain-seconds", "1", "--workers", "3"];
+    mesh = await Mesh.up(["--upgrade-processes-max", "2"], args, [], undefined, async (hosts) => {
       container = await addContainer(hosts, "a");
     });
     const peer = await mesh.hosts.nodeProgram(
       new URL("../programs/grpc-peer.ts", import.meta.url).pathname,
     );
     mesh.hosts.spawn("b", ["node", peer, "serve", `${PEERS.grpc}`], { uid: UID.grpc, log: "grpc" });
-    const place = `${mesh.stateOf("agent-a")}/credentials`;
-    await keepCredential(place, "shop", await testAuthority(), ["shop.example.com"]);
+    const credentialDir = `${mesh.stateOf("agent-a")}/credentials`;
+    await writeCredential(credentialDir, "shop", await testCa(), ["shop.example.com"]);
     await mesh.meshctl("grant", "add", "a", "default/edge");
     await mesh.apply(GATEWAYS + peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC"));
     await eventually("the gRPC server", () => mesh.log("grpc").includes("serving"), 30_000);

@@ -17,8 +17,8 @@ let mesh: Mesh;
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c], undefined, async (hosts) => {
-    const on = (host: "a" | "b", words: string) =>
-      runOrThrow(["ip", "-n", hosts.namespaceOf(host), ...words.split(" ")]);
+    const on = (host: "a" | "b", args: string) =>
+      runOrThrow(["ip", "-n", hosts.namespaceOf(host), ...args.split(" ")]);
     await on("b", `addr add ${SECOND}/24 dev eth0`);
     for (const host of ["a", "b"] as const) {
       await on(host, "link add bridge0 type bridge");
@@ -31,8 +31,8 @@ afterAll(() => mesh?.down());
 
 const callerSeen = async (address: string): Promise<string> => {
   const { body } = await mesh.curl(`http://${address}:${BACKEND.http}/who`);
-  const shown = JSON.parse(body)["x-forwarded-client-cert"] ?? "";
-  return /URI=[^;]*\/sa\/(.*)$/.exec(shown)?.[1] ?? "nobody";
+  const xfcc = JSON.parse(body)["x-forwarded-client-cert"] ?? "";
+  return /URI=[^;]*\/sa\/(.*)$/.exec(xfcc)?.[1] ?? "nobody";
 };
 
 describe.skipIf(!can)("a host's other addresses", () => {

@@ -18,7 +18,7 @@ afterAll(() => mesh?.down());
 if (isFull)
   describe.skipIf(!can)("another machine with a token for a host that answers", () => {
     test("is told where that is, and its token stays good", async () => {
-      const refused = await mesh.joinInPlaceOf("b");
+      const refused = await mesh.joinAs("b");
       expect(refused.stderr).toContain(`b is a member and answers at ${ADDRESS.b}`);
       expect(refused.stderr).toContain("the token was not used");
       expect((await mesh.curl("http://web/still")).code).toBe("200");

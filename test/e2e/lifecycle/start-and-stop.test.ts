@@ -27,8 +27,8 @@ afterAll(() => mesh?.down());
 const endOf = (child: ChildProcess): Promise<number | NodeJS.Signals | null> =>
   new Promise((resolve) => child.once("exit", (code, signal) => resolve(code ?? signal)));
 
-const listen = (who: Remote, port: number, address: string): Promise<void> =>
-  who.run(
+const listen = (remote: Remote, port: number, address: string): Promise<void> =>
+  remote.run(
     (kit, p, a) =>
       new Promise<void>((resolve, reject) => {
         const server = kit.createServer(() => {});
@@ -39,8 +39,8 @@ const listen = (who: Remote, port: number, address: string): Promise<void> =>
     port,
     address,
   );
-const letGo = (who: Remote): Promise<void> =>
-  who.run(async (kit) => void kit.sockets.get("taken")?.destroy());
+const releasePort = (remote: Remote): Promise<void> =>
+  remote.run(async (kit) => void kit.sockets.get("taken")?.destroy());
 
 /** A request whose body comes back as it is sent; returns when its first part came back. */
 const begin = (client: Remote, address: string): Promise<string> =>
@@ -73,18 +73,18 @@ const finish = (client: Remote): Promise<string> =>
   );
 
 describe.skipIf(!can)("an agent that is told to stop", () => {
-  let told: Member = "a";
+  let stoppedHost: Member = "a";
   // Also when it did not end as it should: the next test has both agents.
   afterEach(async () => {
-    await mesh.kill(told);
-    mesh.startAgent(told);
-    await mesh.untilServing(told);
+    await mesh.kill(stoppedHost);
+    mesh.startAgent(stoppedHost);
+    await mesh.untilServing(stoppedHost);
   });
   for (const host of ["a", "b"] as const satisfies readonly Member[]) {
     test(`accepts no more, lets the request under way end, and ends with code 0: host ${host}`, async () => {
       const client = await mesh.remote("a", UID.client);
       const here = await mesh.remote(host, 0);
-      told = host;
+      stoppedHost = host;
       await mesh.kill(host);
       const agent = mesh.startAgent(host);
       await mesh.untilServing(host);
@@ -125,16 +125,16 @@ describe.skipIf(!can)("an agent that finds one of its ports taken", () => {
       await listen(other, port, address);
       const before = mesh.log("agent-b").length;
       expect(await endOf(mesh.startAgent("b"))).toBe(1);
-      const said = mesh.log("agent-b").slice(before);
-      const errors = said.split("\n").filter((line) => line.startsWith("error: "));
+      const output = mesh.log("agent-b").slice(before);
+      const errors = output.split("\n").filter((line) => line.startsWith("error: "));
       expect(errors).toHaveLength(1);
       expect(errors[0]).toMatch(
         new RegExp(
           `^error: cannot listen on \\S+:${port}: EADDRINUSE; another process has port ${port}: stop it `,
         ),
       );
-      expect(said).not.toContain("died");
-      await letGo(other);
+      expect(output).not.toContain("died");
+      await releasePort(other);
     });
   }
 });

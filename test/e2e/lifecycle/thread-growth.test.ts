@@ -55,28 +55,29 @@ const converse = (ports: readonly number[]) =>
     async (kit, host, kept) => {
       kit.texts.length = 0;
       const wrong: string[] = [];
-      let answers = 0;
-      let lastAnswers = 0;
+      let responses = 0;
+      let closingResponses = 0;
       /** Whether the connection goes on. */
-      const ask = (socket: import("node:net").Socket, tag: string): Promise<boolean> =>
+      const request = (socket: import("node:net").Socket, tag: string): Promise<boolean> =>
         new Promise((resolve) => {
-          let heard = "";
+          let received = "";
           const over = (found?: string): void => {
             clearTimeout(timer);
             socket.removeAllListeners();
             socket.on("error", () => {});
-            if (found === undefined) answers++;
+            if (found === undefined) responses++;
             else wrong.push(found);
-            const isLast = /^connection: close/im.test(heard);
-            if (isLast) lastAnswers++;
+            const isLast = /^connection: close/im.test(received);
+            if (isLast) closingResponses++;
             resolve(found === undefined && !isLast);
           };
-          const timer = setTimeout(() => over(`${tag}: silence after ${heard}`), 5_000);
+          const timer = setTimeout(() => over(`${tag}: silence after ${received}`), 5_000);
           socket.on("error", (error) => over(`${tag}: ${error.message}`));
-          socket.on("close", () => over(`${tag}: closed after ${heard}`));
+          socket.on("close", () => over(`${tag}: closed after ${received}`));
           socket.on("data", (bytes) => {
-            heard += bytes;
-            if (heard.endsWith(`<${tag}>`)) over(/^HTTP\/1.1 200/.test(heard) ? undefined : heard);
+            received += bytes;
+            if (received.endsWith(`<${tag}>`))
+              over(/^HTTP\/1.1 200/.test(received) ? undefined : received);
           });
           const head = `POST /mirror HTTP/1.1\r\nhost: web\r\ncontent-length: ${tag.length + 2}`;
           socket.write(`${head}\r\n\r\n<${tag}>`);
@@ -84,7 +85,7 @@ const converse = (ports: readonly number[]) =>
       const stay = async (port: number, name: string): Promise<void> => {
         let socket = kit.connect(port, host);
         for (let i = 0; kit.texts.length === 0; i++) {
-          if (!(await ask(socket, `${name} ${i}`))) socket = kit.connect(port, host);
+          if (!(await request(socket, `${name} ${i}`))) socket = kit.connect(port, host);
           await kit.sleep(i % 10 === 0 ? 1_500 : 100); // now and then longer than a protocol is waited for
         }
         socket.destroy();
@@ -92,17 +93,17 @@ const converse = (ports: readonly number[]) =>
       const come = async (): Promise<void> => {
         for (let i = 0; kit.texts.length === 0; i++, await kit.sleep(30)) {
           const socket = kit.connect(80, host);
-          await ask(socket, `new ${i}`);
+          await request(socket, `new ${i}`);
           socket.destroy();
         }
       };
       await Promise.all([...kept.map((port, i) => stay(port, `kept ${port} ${i}`)), come()]);
-      return { answers, lastAnswers, wrong };
+      return { responses, closingResponses, wrong };
     },
     vip,
     ports,
   );
-const fallSilent = () => client.run((kit) => void kit.texts.push("enough"));
+const stopTraffic = () => client.run((kit) => void kit.texts.push("enough"));
 
 describe.skipIf(!can)("data threads", () => {
   test("come when one is busy and end when all is quiet, without a request, connection or datagram lost", async () => {
@@ -116,16 +117,16 @@ describe.skipIf(!can)("data threads", () => {
       ...{ ...syslog, socket: "syslog", sizes, gapMs: 50, withinMs: 60_000 },
     });
     for (let round = 0; round < 2; round++) {
-      await Promise.all(HOSTS.map((host) => mesh.toil(host, 0)));
+      await Promise.all(HOSTS.map((host) => mesh.loadThread(host, 0)));
       await Promise.all(HOSTS.map((host) => untilThreads(host, 2)));
       await Promise.all(HOSTS.map((host) => untilThreads(host, 1)));
     }
-    const answered = await datagrams;
-    await fallSilent();
-    const { answers, lastAnswers, wrong } = await outcome;
-    expect([wrong, lastAnswers]).toEqual([[], 0]);
-    expect(answers).toBeGreaterThan(100);
-    expect(answered.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+    const echoed = await datagrams;
+    await stopTraffic();
+    const { responses, closingResponses, wrong } = await outcome;
+    expect([wrong, closingResponses]).toEqual([[], 0]);
+    expect(responses).toBeGreaterThan(100);
+    expect(echoed.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
     // The app sees one caller: its flow stayed where it was.
     const sources = await app.run((kit) => [...kit.counts.keys()]);
     expect(sources).toHaveLength(1);
@@ -135,7 +136,7 @@ describe.skipIf(!can)("data threads", () => {
 
   test("stay for as long as a connection that they cannot pass on", async () => {
     const raw = { host: (await mesh.vipOf("raw.default.mesh")).vip4, port: 9000 };
-    await mesh.toil("a", 0);
+    await mesh.loadThread("a", 0);
     await untilThreads("a", 2);
     // The kernel spreads them.
     const names = Array.from({ length: 16 }, (_, i) => `long ${i}`);
@@ -153,7 +154,7 @@ describe.skipIf(!can)("data threads", () => {
   test("leave their listeners to the first one of a process that takes over", async () => {
     const outcome = converse(Array(8).fill(80));
     for (const host of HOSTS) {
-      await mesh.toil(host, 0);
+      await mesh.loadThread(host, 0);
       await untilThreads(host, 2);
       const { code, stderr } = await mesh.upgrade(host);
       expect(`${code} ${stderr}`).toBe("0 ");
@@ -162,9 +163,9 @@ describe.skipIf(!can)("data threads", () => {
       expect(workers).toBe(1);
       await Bun.sleep(2_000);
     }
-    await fallSilent();
-    const { answers, wrong } = await outcome;
+    await stopTraffic();
+    const { responses, wrong } = await outcome;
     expect(wrong).toEqual([]);
-    expect(answers).toBeGreaterThan(100);
+    expect(responses).toBeGreaterThan(100);
   });
 });

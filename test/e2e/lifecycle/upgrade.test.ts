@@ -28,20 +28,20 @@ afterAll(async () => {
 const pidOf = async (host: Member): Promise<number> => (await mesh.untilServing(host)).pid;
 
 /** Sends text on a connection of that name, opened when there is none; what comes back until it holds `awaited`, or the end. */
-const say = (name: string, to: string, text: string, awaited: string): Promise<string> =>
+const send = (name: string, to: string, text: string, awaited: string): Promise<string> =>
   client.run(
-    (kit, socketName, host, said, end) =>
+    (kit, socketName, host, payload, end) =>
       new Promise<string>((resolve) => {
         const socket = kit.sockets.get(socketName) ?? kit.connect(80, host);
         kit.sockets.set(socketName, socket);
-        let heard = "";
-        socket.on("error", (error) => resolve(`${heard}${error.message}`));
-        socket.on("close", () => resolve(`${heard}[closed]`));
+        let received = "";
+        socket.on("error", (error) => resolve(`${received}${error.message}`));
+        socket.on("close", () => resolve(`${received}[closed]`));
         socket.on("data", (bytes) => {
-          heard += bytes.toString();
-          if (end !== "" && heard.includes(end)) resolve(heard);
+          received += bytes.toString();
+          if (end !== "" && received.includes(end)) resolve(received);
         });
-        socket.write(said);
+        socket.write(payload);
       }),
     name,
     to,
@@ -60,8 +60,8 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
       await eventually("a request", async () => (await mesh.curl("http://web/up")).code === "200");
       const before = await pidOf(host);
       const [upload, kept] = [`upload ${host}`, `kept ${host}`];
-      expect(await say(upload, vip4, UPLOAD, "first")).toContain("first");
-      expect(await say(kept, vip4, GET, "\r\n\r\n")).toStartWith("HTTP/1.1 200");
+      expect(await send(upload, vip4, UPLOAD, "first")).toContain("first");
+      expect(await send(kept, vip4, GET, "\r\n\r\n")).toStartWith("HTTP/1.1 200");
       const { code, stdout, stderr } = await mesh.upgrade(host);
       expect(`${code} ${stderr}`).toBe("0 ");
       const after = await pidOf(host);
@@ -70,8 +70,8 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
       expect(after).not.toBe(before);
       for (let i = 0; i < 20; i++) expect((await mesh.curl("http://web/new")).code).toBe("200");
       expect(isRunning(before)).toBe(true);
-      expect(await say(upload, vip4, "4\r\nlast\r\n0\r\n\r\n", "0\r\n\r\n")).toContain("last");
-      const again = await say(kept, vip4, GET, host === "a" ? "" : "\r\n\r\n");
+      expect(await send(upload, vip4, "4\r\nlast\r\n0\r\n\r\n", "0\r\n\r\n")).toContain("last");
+      const again = await send(kept, vip4, GET, host === "a" ? "" : "\r\n\r\n");
       expect(again).toStartWith("HTTP/1.1 200");
       if (host === "a") expect(again).toMatch(/connection: close[\s\S]*\[closed\]$/);
     });

@@ -33,9 +33,9 @@ afterAll(() => mesh?.down());
 
 async function viewsAt(port: number) {
   const origin = `https://${ADDRESS.c}:${port}`;
-  const curl = async (path: string, ...words: string[]): Promise<string> =>
+  const curl = async (path: string, ...args: string[]): Promise<string> =>
     (
-      await mesh.hosts.run("c", ["curl", "-sk", ...words, `${origin}/dashboard/${path}`], {
+      await mesh.hosts.run("c", ["curl", "-sk", ...args, `${origin}/dashboard/${path}`], {
         uid: 0,
       })
     ).stdout;

@@ -19,8 +19,8 @@ let mesh: Mesh;
 beforeAll(async () => {
   if (!can) return;
   chmodSync(logDir, 0o777);
-  const words = ["--workers", "2", "--access-log", "off", "--log-dir", logDir];
-  mesh = await Mesh.up([], words, [...ON_CONSUL, "--log-level", "debug"], undefined, startConsul);
+  const args = ["--workers", "2", "--access-log", "off", "--log-dir", logDir];
+  mesh = await Mesh.up([], args, [...ON_CONSUL, "--log-level", "debug"], undefined, startConsul);
   await startSecondServer(mesh);
 });
 afterAll(async () => {
@@ -29,9 +29,9 @@ afterAll(async () => {
 });
 
 /** Runs the command while a client repeats these requests. Returns its calls and notes. */
-async function watch(words: string, ...urls: readonly string[]) {
+async function watch(args: string, ...urls: readonly string[]) {
   let isOver = false;
-  const ran = mesh.operate(...words.split(" "), "-o", "json", "--for", "60s").finally(() => {
+  const ran = mesh.operate(...args.split(" "), "-o", "json", "--for", "60s").finally(() => {
     isOver = true;
   });
   while (!isOver && urls.length > 0) {
@@ -80,9 +80,9 @@ test("a tap through one server covers an agent whose session is at the other", a
     "second",
   );
   expect((await mesh.status("b"))?.server.url).not.toContain(`${SECOND_PORT}`);
-  const words = "tap web --context second --status 4xx --from client --count 2";
+  const args = "tap web --context second --status 4xx --from client --count 2";
   const { calls, stderr } = await watch(
-    words,
+    args,
     "http://web/status/200",
     "http://web/status/404?secret",
   );

@@ -47,12 +47,12 @@ let client: Remote;
 let certs: string;
 let files: string;
 
-const promtool = (input: string, ...words: string[]) => {
-  const { status, stdout, stderr } = spawnSync(`${TOOLS}/promtool`, words, {
+const promtool = (input: string, ...args: string[]) => {
+  const { status, stdout, stderr } = spawnSync(`${TOOLS}/promtool`, args, {
     input,
     encoding: "utf8",
   });
-  return { status, said: stdout + stderr };
+  return { status, output: stdout + stderr };
 };
 const api = (path: string, form: string) =>
   mesh.world.run(
@@ -72,11 +72,11 @@ const numberOf = async (expression: string): Promise<number> =>
   Number((await query(expression))[0]?.value[1]);
 const until = (expression: string) =>
   eventually(expression, async () => (await query(expression).catch(() => [])).length > 0, 30_000);
-const curl = (...words: string[]) => mesh.hosts.run("c", ["curl", "-sS", ...words], { uid: 0 });
-const curlA = (path: string, ...words: string[]) =>
+const curl = (...args: string[]) => mesh.hosts.run("c", ["curl", "-sS", ...args], { uid: 0 });
+const curlA = (path: string, ...args: string[]) =>
   curl(
     ...["--cacert", `${files}/ca.pem`, "--resolve", `${METRICS_SERVER_NAME}:15020:${ADDRESS.a}`],
-    ...[`https://${METRICS_SERVER_NAME}:15020${path}`, ...words],
+    ...[`https://${METRICS_SERVER_NAME}:15020${path}`, ...args],
   );
 const serverMetrics = async (): Promise<string> => {
   const token = `authorization: Bearer ${readFileSync(`${files}/token`, "utf8")}`;
@@ -102,7 +102,7 @@ function configuration(): string {
 
 let round = 0;
 /** HTTP, bytes on a TCP connection that stays open, and a change of the configuration. */
-async function beBusy(): Promise<void> {
+async function generateActivity(): Promise<void> {
   for (const path of ["size/2000", "status/503"]) await mesh.curl(`http://web/${path}`);
   expect(await talk(client, { host: "raw", port: 9000 }, "kept", "hello")).toBe("hello");
   await mesh.apply(`
@@ -136,17 +136,17 @@ if (can)
     writeFileSync(`${files}/prometheus.yml`, configuration());
     for (const name of ["alerts.yml", "istio-panels.yml"])
       cpSync(`${OURS}/${name}`, `${files}/${name}`);
-    const words = [`--config.file=${files}/prometheus.yml`, `--storage.tsdb.path=${files}/data`];
-    const program = mesh.hosts.place.copy(`${TOOLS}/prometheus`, "prometheus-server");
+    const args = [`--config.file=${files}/prometheus.yml`, `--storage.tsdb.path=${files}/data`];
+    const program = mesh.hosts.publicDir.copy(`${TOOLS}/prometheus`, "prometheus-server");
     const as = { uid: UID.outside, log: "prometheus" };
-    mesh.hosts.spawn("c", [program, ...words, "--web.listen-address=127.0.0.1:9090"], as);
+    mesh.hosts.spawn("c", [program, ...args, "--web.listen-address=127.0.0.1:9090"], as);
     await until("sum(up) == 3").catch(async (cause: unknown) => {
       throw new Error(
         `${cause}\n${JSON.stringify(await api("targets", ""))}${mesh.log("prometheus")}`,
       );
     });
-    await beBusy();
-    await beBusy();
+    await generateActivity();
+    await generateActivity();
   });
 afterAll(async () => {
   await mesh?.down();
@@ -184,7 +184,7 @@ timed(can, "Prometheus", () => {
     });
 
   test("our dashboards have data in every panel", async () => {
-    await beBusy();
+    await generateActivity();
     for (const [file, count] of [
       [SERVICES, 9],
       [FLEET, 12],
@@ -232,23 +232,24 @@ timed(can, "Prometheus", () => {
     const url = `http://${ADDRESS.b}:15020`;
     const istio = await curl("--compressed", `${url}/stats/prometheus`);
     const strict = await curl(`${url}/metrics`);
-    expect(lint(istio.stdout).said).toBe(
+    expect(lint(istio.stdout).output).toBe(
       'istio_request_duration_milliseconds use base unit "seconds" instead of "milliseconds"\n',
     );
     expect(strict.stdout).toContain("istio_request_duration_seconds_bucket");
     expect(strict.stdout).not.toContain("See docs/reference/metrics.md");
     const server = await serverMetrics();
     expect(server).toContain("pilot_xds_pushes");
-    for (const text of [strict.stdout, server]) expect(lint(text)).toEqual({ status: 0, said: "" });
+    for (const text of [strict.stdout, server])
+      expect(lint(text)).toEqual({ status: 0, output: "" });
   });
 
   test("by mTLS only the named account reads metrics, and health needs no certificate", async () => {
-    const held = JSON.parse(
+    const identity = JSON.parse(
       readFileSync(`${mesh.stateOf("agent-b")}/identities/default@backend.json`, "utf8"),
     );
-    writeFileSync(`${files}/other.pem`, [...held.certificates, held.keyPem].join(""));
-    for (const words of [[], ["--cert", `${files}/other.pem`]])
-      expect((await curlA("/metrics", ...words)).stdout).toContain("--metrics-scraper");
+    writeFileSync(`${files}/other.pem`, [...identity.certificates, identity.keyPem].join(""));
+    for (const args of [[], ["--cert", `${files}/other.pem`]])
+      expect((await curlA("/metrics", ...args)).stdout).toContain("--metrics-scraper");
     expect((await curlA("/metrics", "--cert", `${certs}/cert-and-key.pem`)).stdout).toContain(
       "istio_build",
     );
@@ -272,7 +273,7 @@ timed(can, "Prometheus", () => {
     const before = await numberOf(started);
     expect(await mesh.upgrade("a")).toMatchObject({ code: 0 });
     await until(`${started} > ${before}`);
-    expect((await mesh.status("a"))?.troubles).toEqual([]);
+    expect((await mesh.status("a"))?.warnings).toEqual([]);
   });
 
   test("a Telemetry changes the scrape, and the OpenTelemetry Collector gets the same counts in all three forms", async () => {
@@ -441,7 +442,7 @@ exporters: { otlp_http: { endpoint: "http://127.0.0.1:4400", encoding: json, com
 service: { pipelines: { metrics: { receivers: [otlp], exporters: [otlp_http] } } }`,
   );
   const built = await runOrThrow(["bash", ".ci/collector"]);
-  const program = mesh.hosts.place.copy(built.trim(), "otelcol");
+  const program = mesh.hosts.publicDir.copy(built.trim(), "otelcol");
   mesh.hosts.spawn("c", [program, "--config", `${files}/otelcol.yaml`], {
     uid: UID.outside,
     log: "otelcol",

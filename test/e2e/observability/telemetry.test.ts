@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testAuthority, testLeaf } from "../../support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../support/security/test-pki.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID } from "../support/ports.ts";
 
@@ -34,14 +34,14 @@ kind: DestinationRule
 metadata: { name: ${name} }
 spec: { host: ${name}.test, trafficPolicy: { tls: { mode: SIMPLE, sni: ${name}.test, caCertificates: ${files}/ca.pem } } }
 ---`;
-const PLACES = {
+const TARGETS = {
   grpc: "service: otel.test, port: 4317",
   http: "service: otel.test, port: 4318, http: {}",
   impostor: "service: impostor.test, port: 4317",
 };
-const providers = Object.entries(PLACES).flatMap(([name, place]) => [
-  `{ name: ${name}, opentelemetry: { ${place} } }`,
-  `{ name: ${name}-log, envoyOtelAls: { ${place}, logFormat: { text: "logged %PATH%" } } }`,
+const providers = Object.entries(TARGETS).flatMap(([name, target]) => [
+  `{ name: ${name}, opentelemetry: { ${target} } }`,
+  `{ name: ${name}-log, envoyOtelAls: { ${target}, logFormat: { text: "logged %PATH%" } } }`,
 ]);
 const RESOURCES = `${collector("otel")}${collector("impostor")}
 apiVersion: ironmesh.dev/v1
@@ -66,7 +66,7 @@ spec:
   )
   .join("")}`;
 
-const exportTo = (name: keyof typeof PLACES): Promise<void> =>
+const exportTo = (name: keyof typeof TARGETS): Promise<void> =>
   mesh.apply(`
 apiVersion: telemetry.istio.io/v1
 kind: Telemetry
@@ -82,9 +82,9 @@ spec:
 
 /** The collector runs on c, and passes what it understood to a receiver that appends it to the file of its signal. */
 async function startCollector(): Promise<void> {
-  const authority = await testAuthority();
-  const leaf = await testLeaf(authority, ["otel.test"]);
-  writeFileSync(`${files}/ca.pem`, authority.pem);
+  const ca = await testCa();
+  const leaf = await testLeaf(ca, ["otel.test"]);
+  writeFileSync(`${files}/ca.pem`, ca.pem);
   writeFileSync(`${files}/leaf.pem`, [...leaf.certificates, leaf.keyPem].join("\n"));
   await mesh.world.run((kit, directory) => {
     const { appendFileSync } = process.getBuiltinModule("node:fs");
@@ -144,9 +144,9 @@ test("all three signals of both agents reach a collector behind TLS, by gRPC and
 });
 
 test("`meshctl logs -f` follows the service on two hosts", async () => {
-  const words = "logs twin -f --tail 0 --count 16 --for 90s -o json";
+  const args = "logs twin -f --tail 0 --count 16 --for 90s -o json";
   let isOver = false;
-  const ran = mesh.operate(...words.split(" ")).finally(() => {
+  const ran = mesh.operate(...args.split(" ")).finally(() => {
     isOver = true;
   });
   while (!isOver) {

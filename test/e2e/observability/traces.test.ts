@@ -97,7 +97,7 @@ spec:
       customTags: { padding: { literal: { value: ${"x".repeat(1_000)} } } }
 `);
 
-async function answers(host: "a" | "c", url: string): Promise<string | undefined> {
+async function tryGet(host: "a" | "c", url: string): Promise<string | undefined> {
   const { code, stdout } = await mesh.hosts.run(host, ["curl", "-s", url], { uid: 0 });
   return code === 0 ? stdout : undefined;
 }
@@ -109,9 +109,9 @@ function startCollector(): void {
 }
 
 async function startApps(): Promise<void> {
-  const { place, directory } = mesh.hosts;
+  const { publicDir: files, directory } = mesh.hosts;
   cpSync(await openTelemetryPackages(), `${directory}/python`, { recursive: true });
-  const app = ["/usr/bin/python3", place.copy("test/otel/shop.py", "shop.py")];
+  const app = ["/usr/bin/python3", files.copy("test/otel/shop.py", "shop.py")];
   const receiver = `http://${ADDRESS.c}:4318/v1/traces`;
   const env = { PYTHONPATH: `${directory}/python` };
   const shop = [...app, "shop-app", "7210", receiver, "http://stock:7211/"];
@@ -129,7 +129,7 @@ const traceOf = (id: string, count: number): Promise<SeenSpan[]> =>
     `${count} spans of the trace ${id}`,
     async () => {
       await Bun.sleep(200);
-      const { result = {} } = JSON.parse((await answers("c", `${JAEGER}/v3/traces/${id}`)) ?? "{}");
+      const { result = {} } = JSON.parse((await tryGet("c", `${JAEGER}/v3/traces/${id}`)) ?? "{}");
       const spans = spansIn(JSON.stringify(result));
       return spans.length >= count && spans;
     },
@@ -137,10 +137,10 @@ const traceOf = (id: string, count: number): Promise<SeenSpan[]> =>
   );
 
 /** Calls the backend in a new trace, and returns the trace's id. */
-async function call(path: string, ...words: string[]): Promise<string> {
+async function call(path: string, ...args: string[]): Promise<string> {
   const id = randomBytes(16).toString("hex");
   const parent = `traceparent: 00-${id}-00f067aa0ba902b7-01`;
-  expect((await mesh.curl(`http://web${path}`, "-H", parent, ...words)).code).toBe("200");
+  expect((await mesh.curl(`http://web${path}`, "-H", parent, ...args)).code).toBe("200");
   return id;
 }
 
@@ -150,18 +150,15 @@ if (can)
       (await runOrThrow(["bash", ".ci/collector", name], { timeoutMs: BUILD_MAX_MS })).trim();
     const [otelcol, jaeger] = [await built("otelcol"), await built("jaeger")];
     mesh = await Mesh.up([], ["--workers", "1"]);
-    const { place, directory } = mesh.hosts;
-    const words = [
-      "--collector.otlp.grpc.host-port=:4317",
-      "--collector.otlp.http.host-port=:4318",
-    ];
+    const { publicDir: files, directory } = mesh.hosts;
+    const args = ["--collector.otlp.grpc.host-port=:4317", "--collector.otlp.http.host-port=:4318"];
     const as = { uid: UID.outside, log: "jaeger", env: { OTEL_TRACES_SAMPLER: "always_off" } };
-    mesh.hosts.spawn("c", [place.copy(jaeger, "jaeger"), ...words], as);
-    place.copy(otelcol, "otelcol");
+    mesh.hosts.spawn("c", [files.copy(jaeger, "jaeger"), ...args], as);
+    files.copy(otelcol, "otelcol");
     writeFileSync(`${directory}/otelcol.yaml`, COLLECTOR);
     startCollector();
-    await eventually("the collector", () => answers("a", "http://127.0.0.1:4318/"));
-    await eventually("Jaeger", () => answers("c", `${JAEGER}/services`));
+    await eventually("the collector", () => tryGet("a", "http://127.0.0.1:4318/"));
+    await eventually("Jaeger", () => tryGet("c", `${JAEGER}/services`));
     await mesh.apply(MESH);
     await exportBy("grpc");
     await startApps();
@@ -177,7 +174,7 @@ timed(can, "traces", () => {
     const page = await mesh.hosts.run("c", [...browser, url], { uid: 0 }, 100_000);
     expect(page.stdout).toContain("42 in stock");
     const id = await eventually("the trace of the app", async () => {
-      const found = await answers("c", `${JAEGER}/traces?service=stock-app`);
+      const found = await tryGet("c", `${JAEGER}/traces?service=stock-app`);
       return /"traceID":"(\w+)"/.exec(found ?? "")?.[1];
     });
     const spans = await traceOf(id, 8);

@@ -10,9 +10,9 @@ import fc from "fast-check";
 import { meshctl } from "../../support/base/cli-terminal.ts";
 import { freePort } from "../../support/base/free-port.ts";
 import {
+  authorizerOf,
   CALLS,
   type Call,
-  judgeOf,
   permissions,
   runImport,
   SERVICES,
@@ -45,7 +45,7 @@ async function statusesOf(
   calls: readonly Call[],
 ) {
   const leaf = `/v1/agent/connect/ca/leaf/${source}`;
-  const own = await consul.ask<{ CertPEM: string; PrivateKeyPEM: string }>("GET", leaf);
+  const own = await consul.request<{ CertPEM: string; PrivateKeyPEM: string }>("GET", leaf);
   const keys = { cert: own.CertPEM, key: own.PrivateKeyPEM };
   const socket = connect({ host: "127.0.0.1", port, ...keys, rejectUnauthorized: false });
   const texts = calls.map(({ method, path, headers }) => {
@@ -82,18 +82,18 @@ async function startSidecar(hasAcl: boolean) {
     rmSync(directory, { recursive: true });
   };
   const start = async (): Promise<void> => {
-    await consul.ask("PUT", "/v1/config", {
+    await consul.request("PUT", "/v1/config", {
       Kind: "service-defaults",
       Name: "db",
       Protocol: "http",
     });
     const SidecarService = { Port: port, Address: "127.0.0.1" };
     const service = { Name: "db", Port: app.port, Connect: { SidecarService } };
-    await consul.ask("PUT", "/v1/agent/service/register", service);
-    const words = ["connect", "envoy", "-bootstrap", "-sidecar-for=db"];
-    const places = [`-grpc-addr=127.0.0.1:${grpc}`, `-admin-bind=127.0.0.1:${admin}`];
+    await consul.request("PUT", "/v1/agent/service/register", service);
+    const args = ["connect", "envoy", "-bootstrap", "-sidecar-for=db"];
+    const addressArgs = [`-grpc-addr=127.0.0.1:${grpc}`, `-admin-bind=127.0.0.1:${admin}`];
     const bootstrap = join(directory, "envoy.json");
-    writeFileSync(bootstrap, execFileSync(executable, [...words, ...places], { env }));
+    writeFileSync(bootstrap, execFileSync(executable, [...args, ...addressArgs], { env }));
     const options = ["--concurrency", "1", "--disable-hot-restart", "-l", "off"];
     envoy = Bun.spawn([program("envoy"), "-c", bootstrap, ...options, "--drain-time-s", "1"]);
   };
@@ -132,7 +132,7 @@ test.each(isFull ? ["allow", "deny"] : [])(
         { Action: "deny", HTTP: { PathPrefix: "/" } },
       ];
       const write = (Name: string, Sources: readonly object[]) =>
-        consul.ask("PUT", "/v1/config", { Kind: "service-intentions", Name, Sources });
+        consul.request("PUT", "/v1/config", { Kind: "service-intentions", Name, Sources });
       await write("*", [...wide, { Name: "marker", Action: "allow" }]);
       await write("db", [...own, { Name: "marker", Permissions }]);
       const marks = [path, "/"].map((one) => ({ method: "GET", path: one, headers: {} }));
@@ -140,7 +140,7 @@ test.each(isFull ? ["allow", "deny"] : [])(
         return `${await statusesOf(consul, port, "marker", marks)}` === "200,403";
       });
       const { resources, exitCode } = await runImport([], { env });
-      const admits = judgeOf(resources, SERVICES);
+      const admits = authorizerOf(resources, SERVICES);
       for (const source of CALLERS) {
         const statuses = await statusesOf(consul, port, source, CALLS);
         expect(statuses.filter((one) => one === 200 || one === 403).length).toBe(CALLS.length);

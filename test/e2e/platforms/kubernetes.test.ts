@@ -37,7 +37,7 @@ suite("Kubernetes services", () => {
   let mesh: Mesh;
   let apiServer: ChildProcess;
 
-  async function ask(method: string, path: string, body: object = {}): Promise<string> {
+  async function request(method: string, path: string, body: object = {}): Promise<string> {
     const headers = [
       "-H",
       `authorization: Bearer ${ADMIN}`,
@@ -108,8 +108,8 @@ suite("Kubernetes services", () => {
           env: { PORT, NAME: PORT },
         });
     });
-    await untilText("Active", () => ask("GET", "/api/v1/namespaces/default"), 90_000);
-    await ask("POST", "/api/v1/namespaces", { metadata: { name: "orders" } });
+    await untilText("Active", () => request("GET", "/api/v1/namespaces/default"), 90_000);
+    await request("POST", "/api/v1/namespaces", { metadata: { name: "orders" } });
   });
 
   afterAll(async () => {
@@ -128,7 +128,7 @@ suite("Kubernetes services", () => {
   });
 
   test("are called from a VM by their cluster name, with the documented rights of a service account", async () => {
-    const places: Record<string, string> = {
+    const apiPaths: Record<string, string> = {
       ServiceAccount: "/api/v1/namespaces/default/serviceaccounts",
       Secret: "/api/v1/namespaces/default/secrets",
       ClusterRole: "/apis/rbac.authorization.k8s.io/v1/clusterroles",
@@ -137,12 +137,14 @@ suite("Kubernetes services", () => {
     for (const document of parseAllDocuments(
       readFileSync("docs/tasks/kubernetes-source.yaml", "utf8"),
     ))
-      await ask("POST", places[String(document.get("kind"))] ?? "", document.toJS());
-    const made = await ask("POST", `${places["ServiceAccount"]}/ironmesh/token`, { spec: {} });
+      await request("POST", apiPaths[String(document.get("kind"))] ?? "", document.toJS());
+    const made = await request("POST", `${apiPaths["ServiceAccount"]}/ironmesh/token`, {
+      spec: {},
+    });
     files.write("token", JSON.parse(made).status.token);
-    await ask("POST", SLICES, sliceOf(8081));
+    await request("POST", SLICES, sliceOf(8081));
     const ports = [{ name: "web", port: 8000, targetPort: "web", appProtocol: "http" }];
-    await ask("POST", SERVICES, { metadata: { name: "api" }, spec: { ports } });
+    await request("POST", SERVICES, { metadata: { name: "api" }, spec: { ports } });
     await untilText("200 8081", () => asClient(mesh, API));
     expect(await sourceOf(mesh)).toMatchObject({
       state: "following",
@@ -153,13 +155,13 @@ suite("Kubernetes services", () => {
   });
 
   test("follow their slices", async () => {
-    await ask("PUT", `${SLICES}/api-8081`, sliceOf(8081, false));
+    await request("PUT", `${SLICES}/api-8081`, sliceOf(8081, false));
     await untilText("503", () => asClient(mesh, API));
-    await ask("POST", SLICES, sliceOf(8082));
+    await request("POST", SLICES, sliceOf(8082));
     await untilText("200 8082", () => asClient(mesh, API));
-    await ask("DELETE", `${SLICES}/api-8082`);
+    await request("DELETE", `${SLICES}/api-8082`);
     await untilText("503", () => asClient(mesh, API));
-    await ask("PUT", `${SLICES}/api-8081`, sliceOf(8081));
+    await request("PUT", `${SLICES}/api-8081`, sliceOf(8081));
     await untilText("200 8081", () => asClient(mesh, API));
   });
 

@@ -70,12 +70,12 @@ suite("Mesos tasks", () => {
     const sources = files.write("sources.yaml", { sources: [{ name: "mesos", mesos }] });
     const relay = `const net = require("net"); net.createServer((a) => { const b = net.connect("${socket}");
       for (const [from, to] of [[a, b], [b, a]]) from.on("error", () => {}).on("close", () => to.destroy()).pipe(to); }).listen(5050);`;
-    const words = [
+    const args = [
       ["--redirect", "iptables"],
       ["--redirect", "nft"],
       ["--sources", sources],
     ] as const;
-    mesh = await Mesh.up(...words, undefined, async (hosts) => {
+    mesh = await Mesh.up(...args, undefined, async (hosts) => {
       hosts.mountCgroups = `mount -t cgroup2 none ${V2}; mount -t cgroup -o net_cls,net_prio none ${v1}; mount -t cgroup -o freezer none ${freezer}`;
       hosts.spawn("c", ["node", "-e", relay], { uid: 0, log: "relay" });
     });

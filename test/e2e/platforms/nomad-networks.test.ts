@@ -133,12 +133,12 @@ suite("Nomad tasks", () => {
 
   const onB = (script: string) =>
     mesh.hosts.run("b", ["sh", "-ec", script], { uid: 0, env: DOCKER_ENV }, 120_000);
-  async function ask(method: string, path: string, body: object = {}): Promise<string> {
+  async function request(method: string, path: string, body: object = {}): Promise<string> {
     const curl = ["curl", "-sS", "-X", method, "-d", "@-", URL + path];
     return (await mesh.hosts.run("c", curl, { uid: 0, input: JSON.stringify(body) })).stdout;
   }
   const allocationOf = async (job: string): Promise<string> =>
-    JSON.parse(await ask("GET", `/v1/job/${job}/allocations`))[0].ID;
+    JSON.parse(await request("GET", `/v1/job/${job}/allocations`))[0].ID;
   const untilCalls = (from: string, to: string) =>
     untilText(`200 200 ${to} called by ${from}`, () => asClient(mesh, `http://${from}/call/${to}`));
   const statusOf = async (host: Member) => (await mesh.status(host))?.redirect;
@@ -166,7 +166,7 @@ suite("Nomad tasks", () => {
       NAMES.map((name) => nomadRule(name) + onlyCallers(name, "client", ...NAMES)).join(""),
     );
     for (const [name, form] of Object.entries(JOBS))
-      await untilText("EvalID", () => ask("POST", "/v1/jobs", jobOf(name, form)));
+      await untilText("EvalID", () => request("POST", "/v1/jobs", jobOf(name, form)));
     for (const name of NAMES)
       await untilText(
         `200 ${name} called by client`,
@@ -178,9 +178,9 @@ suite("Nomad tasks", () => {
   afterAll(async () => {
     dockerd?.kill("SIGCONT");
     // Tasks with a network of their own do not end with the hosts' namespaces.
-    for (const name of mesh === undefined ? [] : NAMES) await ask("DELETE", `/v1/job/${name}`);
+    for (const name of mesh === undefined ? [] : NAMES) await request("DELETE", `/v1/job/${name}`);
     const isRunning = async () =>
-      (await ask("GET", "/v1/allocations")).includes('"ClientStatus":"running"');
+      (await request("GET", "/v1/allocations")).includes('"ClientStatus":"running"');
     await untilText("false", async () => `${mesh !== undefined && (await isRunning())}`).catch(
       console.error,
     );
@@ -220,7 +220,7 @@ suite("Nomad tasks", () => {
     });
     for (const name of ["docker-host", "docker-bridge", "docker-cni", "exec-cni"]) {
       const { AllocatedResources } = JSON.parse(
-        await ask("GET", `/v1/allocation/${await allocationOf(name)}`),
+        await request("GET", `/v1/allocation/${await allocationOf(name)}`),
       );
       const curl = ["curl", "-sm5", `${ADDRESS.b}:${AllocatedResources.Shared.Ports[0].Value}`];
       const plain = await mesh.hosts.run("c", curl, { uid: UID.outside });
@@ -244,8 +244,8 @@ suite("Nomad tasks", () => {
   test("keep their identity when Nomad replaces their container", async () => {
     for (const name of ["docker-host", "docker-cni"]) {
       const id = await allocationOf(name);
-      await ask("POST", `/v1/client/allocation/${id}/restart`);
-      await untilText('"Restarts":1', () => ask("GET", `/v1/allocation/${id}`));
+      await request("POST", `/v1/client/allocation/${id}/restart`);
+      await untilText('"Restarts":1', () => request("GET", `/v1/allocation/${id}`));
       await untilCalls(name, "v1-host").catch(async (cause: unknown) => {
         const file = `${mesh.hosts.directory}/*/container-cgroups.json`;
         const host = await onB(

@@ -77,14 +77,14 @@ suite("Nomad allocations", () => {
   let nomad: ChildProcess;
   let token = "";
 
-  async function ask(method: string, path: string, body: object = {}): Promise<string> {
-    const words = ["-sS", "-X", method, "-H", `x-nomad-token: ${token}`, "-d", "@-", URL + path];
-    return (await mesh.hosts.run("c", ["curl", ...words], { uid: 0, input: JSON.stringify(body) }))
+  async function request(method: string, path: string, body: object = {}): Promise<string> {
+    const args = ["-sS", "-X", method, "-H", `x-nomad-token: ${token}`, "-d", "@-", URL + path];
+    return (await mesh.hosts.run("c", ["curl", ...args], { uid: 0, input: JSON.stringify(body) }))
       .stdout;
   }
   const allocationOf = async (job: string): Promise<{ ID: string; port: number }> => {
-    const [{ ID }] = JSON.parse(await ask("GET", `/v1/job/${job}/allocations`));
-    const { AllocatedResources } = JSON.parse(await ask("GET", `/v1/allocation/${ID}`));
+    const [{ ID }] = JSON.parse(await request("GET", `/v1/job/${job}/allocations`));
+    const { AllocatedResources } = JSON.parse(await request("GET", `/v1/allocation/${ID}`));
     return { ID, port: AllocatedResources.Shared.Ports[0].Value };
   };
   /** The agent's uid is exempt from the redirect, so this reaches the task itself. */
@@ -109,7 +109,7 @@ suite("Nomad allocations", () => {
       ];
       nomad = hosts.spawn("b", command, { uid: 0, log: "nomad" });
     });
-    await untilText("SecretID", async () => (token = await ask("POST", "/v1/acl/bootstrap")));
+    await untilText("SecretID", async () => (token = await request("POST", "/v1/acl/bootstrap")));
     token = JSON.parse(token).SecretID;
   });
 
@@ -123,11 +123,11 @@ suite("Nomad allocations", () => {
 
   test("are not read with a wrong token, and are as soon as the token's file is right", async () => {
     await untilText("answered 403", () => mesh.meshctl("status"));
-    await ask("POST", "/v1/acl/policy/mesh", { Name: "mesh", Rules: POLICY });
-    const made = await ask("POST", "/v1/acl/token", { Type: "client", Policies: ["mesh"] });
+    await request("POST", "/v1/acl/policy/mesh", { Name: "mesh", Rules: POLICY });
+    const made = await request("POST", "/v1/acl/token", { Type: "client", Policies: ["mesh"] });
     files.write("token", JSON.parse(made).SecretID);
     for (const job of [jobOf("api", false), jobOf("front", true)])
-      expect(await ask("POST", "/v1/jobs", job)).toContain("EvalID");
+      expect(await request("POST", "/v1/jobs", job)).toContain("EvalID");
     await untilText(
       "200 api called by undefined",
       () => asClient(mesh, "http://api-found/"),
@@ -178,13 +178,13 @@ suite("Nomad allocations", () => {
 
   test("keep their identity when Nomad restarts a task", async () => {
     const { ID } = await allocationOf("front");
-    await ask("POST", `/v1/client/allocation/${ID}/restart`);
-    await untilText('"Restarts":1', () => ask("GET", `/v1/allocation/${ID}`));
+    await request("POST", `/v1/client/allocation/${ID}/restart`);
+    await untilText('"Restarts":1', () => request("GET", `/v1/allocation/${ID}`));
     await untilText("200 200 api called by front", () => asClient(mesh, "http://front/call/api"));
   });
 
   test("leave the mesh when their job stops", async () => {
-    await ask("DELETE", "/v1/job/api");
+    await request("DELETE", "/v1/job/api");
     await untilText("200 503", () => asClient(mesh, "http://front/call/api"));
     await untilText("TaskWorkload default/api: selects no task", () => mesh.meshctl("status"));
   });

@@ -38,12 +38,12 @@ let mesh: Mesh;
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up([], ["--exec-probes"]);
-  mesh.hosts.spawn("b", ["node", "-e", APP], { uid: UID.stranger, log: "vm" });
+  mesh.hosts.spawn("b", ["node", "-e", APP], { uid: UID.unmanaged, log: "vm" });
   await mesh.apply(GROUP);
 });
 afterAll(() => mesh?.down());
 
-async function ask(): Promise<string> {
+async function request(): Promise<string> {
   const { vip4 } = await mesh.vipOf("vms.example");
   const { body, code } = await mesh.curl(
     "--resolve",
@@ -52,25 +52,25 @@ async function ask(): Promise<string> {
   );
   return `${code} ${code === "200" ? body : ""}`.trim();
 }
-const untilAnswered = (what: string) =>
-  eventually(what, async () => (await ask()).startsWith(what));
+const untilStatus = (what: string) =>
+  eventually(what, async () => (await request()).startsWith(what));
 
 describe.skipIf(!can)("a WorkloadGroup", () => {
   test("has a host as member from when that may hold its account, and its app is ready", async () => {
-    expect(await ask()).toBe("503");
+    expect(await request()).toBe("503");
     await mesh.meshctl("grant", "add", "b", "default/vm");
-    await untilAnswered("200");
-    expect(await ask()).toContain("By=spiffe://");
-    expect(await ask()).toContain("/ns/default/sa/client");
+    await untilStatus("200");
+    expect(await request()).toContain("By=spiffe://");
+    expect(await request()).toContain("/ns/default/sa/client");
   });
 
   test("gets no calls while the probe fails", async () => {
     const onHost = (path: string) =>
       mesh.hosts.run("b", ["curl", "-s", `http://127.0.0.1:${PORT}${path}`], { uid: UID.agent });
     await onHost("/break");
-    await untilAnswered("503");
+    await untilStatus("503");
     await onHost("/mend");
-    await untilAnswered("200");
+    await untilStatus("200");
   });
 
   test("may ask a program, which has none of the agent's privileges", async () => {
@@ -82,17 +82,17 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
     await mesh.apply(probing("grep -q 'CapEff:.*[^0[:space:]]' /proc/self/status"));
     const reason = "the app of default/vms is not ready: exit code 1";
     await eventually("a program that looks for privileges", async () =>
-      (await mesh.status("b"))?.troubles?.some(({ found }) => found === reason),
+      (await mesh.status("b"))?.warnings?.some(({ found }) => found === reason),
     );
-    await untilAnswered("503");
+    await untilStatus("503");
     await mesh.apply(probing("id -u | grep -qx " + UID.agent));
-    await untilAnswered("200");
+    await untilStatus("200");
   });
 
   test("is who its hosts' other programs call as", async () => {
     const { vip4 } = await mesh.vipOf("web");
     const url = `http://${vip4}/as-the-group`;
-    await mesh.hosts.run("b", ["curl", "-s", "-H", "host: web", url], { uid: UID.stranger });
+    await mesh.hosts.run("b", ["curl", "-s", "-H", "host: web", url], { uid: UID.unmanaged });
     const { downstream_peer_identity: caller } = await mesh.accessOf("b", "/as-the-group");
     expect(caller).toEndWith("/ns/default/sa/vm");
   });

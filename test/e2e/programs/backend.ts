@@ -19,7 +19,7 @@ function download(response: ServerResponse, bytes: number): void {
   push();
 }
 
-function answer(request: IncomingMessage, response: ServerResponse): void {
+function handle(request: IncomingMessage, response: ServerResponse): void {
   const [, verb = "", argument = ""] = (request.url ?? "").split(/[/?]/);
   switch (verb) {
     case "size":
@@ -69,7 +69,7 @@ function answer(request: IncomingMessage, response: ServerResponse): void {
   }
 }
 
-const web = createServer(answer);
+const web = createServer(handle);
 // As Apache and nginx do: by default Node does not answer who has ended his direction.
 Object.assign(web, { httpAllowHalfOpen: true });
 web.on("upgrade", (request: IncomingMessage, socket: Socket, head: Buffer) => {

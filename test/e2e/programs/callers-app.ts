@@ -5,9 +5,9 @@ import { createServer as createTcpServer } from "node:net";
 
 const [http = 0, tcp = 0, udp = 0] = process.argv.slice(2).map(Number);
 const plain = (address = "") => address.replace(/^::ffff:/, "");
-createServer(({ socket, headers }, answer) => {
+createServer(({ socket, headers }, response) => {
   const trace = headers["traceparent"] === undefined ? "no trace" : "a trace";
-  answer.end(`${plain(socket.remoteAddress)}, host ${headers.host}, ${trace}`);
+  response.end(`${plain(socket.remoteAddress)}, host ${headers.host}, ${trace}`);
 }).listen(http, "::");
 createTcpServer((socket) => {
   socket.on("error", () => {}).end(`${plain(socket.remoteAddress)}\n`);

@@ -1,7 +1,7 @@
 // Sends one datagram as if another host had: `forge-datagram.ts '{"from": .., "to": .., "hex": ".."}'`, as root.
 import type { OriginalDestination } from "../../../agent/base/net/net.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
-import { RawAnswers } from "../../../agent/os/udp/raw-sender.ts";
+import { RawSockets } from "../../../agent/os/udp/raw-sender.ts";
 
 export interface Forged {
   readonly from: OriginalDestination;
@@ -11,5 +11,5 @@ export interface Forged {
 
 const { from, to, hex } = JSON.parse(process.argv[2] ?? "") as Forged;
 const bytes = Uint8Array.from(Buffer.from(hex, "hex"));
-const isSent = new RawAnswers(new Loop()).answerer(from, to).send(bytes, 0, bytes.length);
+const isSent = new RawSockets(new Loop()).replySender(from, to).send(bytes, 0, bytes.length);
 process.exit(isSent ? 0 : 1);

@@ -34,7 +34,7 @@ const DEFINITION = {
 const UNLIMITED = { "grpc.max_receive_message_length": -1 };
 
 /** Writes as fast as the other end takes it. */
-function pour(
+function writeAll(
   call: grpc.ServerWritableStream<Buffer, Buffer> | grpc.ClientWritableStream<Buffer>,
   job: CallJob,
 ): void {
@@ -59,7 +59,7 @@ function serve(port: string): void {
   const server = new grpc.Server(UNLIMITED);
   server.addService(DEFINITION, {
     Down: (call: grpc.ServerWritableStream<Buffer, Buffer>) =>
-      pour(call, JSON.parse(String(call.request))),
+      writeAll(call, JSON.parse(String(call.request))),
     Up: (call: grpc.ServerReadableStream<Buffer, Buffer>, done: grpc.sendUnaryData<Buffer>) => {
       let count = 0;
       let bytes = 0;
@@ -91,8 +91,8 @@ function call(to: string, verb: Verb, job: CallJob): Promise<CallOutcome> {
   return new Promise((resolve) => {
     const over = (outcome: Omit<CallOutcome, "ms">): void =>
       resolve({ ...outcome, ms: Math.round(performance.now() - startedMs) });
-    const answered = (error: grpc.ServiceError | null, answer?: Buffer): void =>
-      over(error === null ? { text: String(answer) } : { code: error.code });
+    const onResponse = (error: grpc.ServiceError | null, response?: Buffer): void =>
+      over(error === null ? { text: String(response) } : { code: error.code });
     const of = (name: keyof typeof DEFINITION) => DEFINITION[name];
     const asIs = (bytes: Buffer): Buffer => bytes;
     switch (verb) {
@@ -118,7 +118,7 @@ function call(to: string, verb: Verb, job: CallJob): Promise<CallOutcome> {
         break;
       }
       case "up":
-        pour(client.makeClientStreamRequest(of("Up").path, asIs, asIs, answered), job);
+        writeAll(client.makeClientStreamRequest(of("Up").path, asIs, asIs, onResponse), job);
         break;
       case "both":
       case "cancel": {
@@ -141,11 +141,11 @@ function call(to: string, verb: Verb, job: CallJob): Promise<CallOutcome> {
           asIs,
           Buffer.from("x"),
           { deadline: Date.now() + 500 },
-          answered,
+          onResponse,
         );
         break;
       case "gone":
-        client.makeUnaryRequest(of("Gone").path, asIs, asIs, Buffer.from("x"), answered);
+        client.makeUnaryRequest(of("Gone").path, asIs, asIs, Buffer.from("x"), onResponse);
         break;
     }
   });

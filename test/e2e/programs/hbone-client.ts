@@ -62,11 +62,11 @@ stream.on("response", (headers) => {
   for (let i = 0; i < (job.times ?? 1); i++) stream.write(job.send);
   stream.end();
 });
-if (job.path === undefined) stream.on("data", keep);
+if (job.path === undefined) stream.on("data", record);
 stream.on("error", (error: Error & { code?: string }) => done(error.code ?? error.message));
 stream.on("close", () => done());
 
-function keep(piece: Buffer): void {
+function record(piece: Buffer): void {
   outcome.bytes += piece.length;
   outcome.tail = (outcome.tail + piece.toString("latin1")).slice(-TAIL_CHARS);
 }

@@ -29,7 +29,7 @@ const job = JSON.parse(process.argv[2] ?? "") as StreamsJob;
 const asIs = (bytes: Buffer): Buffer => bytes;
 
 function hold(name: string, to: Writable, from: Promise<Readable>, beside?: () => void): void {
-  let [count, heard, state] = [0, "", "open"];
+  let [count, received, state] = [0, "", "open"];
   const cut = (reason: unknown): void => {
     if (state !== "over") console.log(`${name} cut: ${reason}`);
     state = "over";
@@ -49,11 +49,11 @@ function hold(name: string, to: Writable, from: Promise<Readable>, beside?: () =
   void from.then((echo) => {
     echo.on("error", cut).on("close", () => cut("closed"));
     echo.on("data", (bytes: Buffer) => {
-      heard += bytes;
-      if (!heard.endsWith(";")) return;
-      if (heard === `${count};`) console.log(`${name} echo`);
-      else cut(`${heard} came back for ${count};`);
-      heard = "";
+      received += bytes;
+      if (!received.endsWith(";")) return;
+      if (received === `${count};`) console.log(`${name} echo`);
+      else cut(`${received} came back for ${count};`);
+      received = "";
       setTimeout(next, EVERY_MS);
     });
     echo.on("end", () => {

@@ -12,7 +12,7 @@ export interface ClientsJob {
   readonly authority: string;
 }
 export interface ClientsOutcome {
-  readonly answered: number;
+  readonly succeeded: number;
   /** Requests that failed, and connections that were closed on a client that keeps its own. */
   readonly lost: readonly string[];
   /** SHA-256 of the certificates that connections were shown, as they were first seen. */
@@ -21,21 +21,21 @@ export interface ClientsOutcome {
 
 const { address, host, path, authority } = JSON.parse(process.argv[2] ?? "") as ClientsJob;
 let isOver = false;
-let answered = 0;
+let succeeded = 0;
 const lost: string[] = [];
 const certificates = new Set<string>();
 
 function count(status: number | undefined, socket: TLSSocket): void {
-  const shown = socket.getPeerCertificate().fingerprint256;
-  if (shown !== undefined && !certificates.has(shown)) {
-    certificates.add(shown);
-    process.stdout.write(`shown ${shown}\n`);
+  const fingerprint = socket.getPeerCertificate().fingerprint256;
+  if (fingerprint !== undefined && !certificates.has(fingerprint)) {
+    certificates.add(fingerprint);
+    process.stdout.write(`shown ${fingerprint}\n`);
   }
   if (status !== 201) lost.push(`status ${status}`);
-  else if (answered++ === 0) process.stdout.write("begun\n");
+  else if (succeeded++ === 0) process.stdout.write("begun\n");
 }
 
-function ask(agent: Agent): Promise<TLSSocket | undefined> {
+function send(agent: Agent): Promise<TLSSocket | undefined> {
   return new Promise((resolve) => {
     const options = { agent, host: address, servername: host, ca: authority, path };
     const request = get({ ...options, headers: { host } }, (response) => {
@@ -52,9 +52,9 @@ function ask(agent: Agent): Promise<TLSSocket | undefined> {
 
 async function client(keepAlive: boolean): Promise<void> {
   const agent = new Agent({ keepAlive, maxSockets: 1, maxCachedSessions: 0 });
-  const first = await ask(agent);
+  const first = await send(agent);
   while (!isOver) {
-    const socket = await ask(agent);
+    const socket = await send(agent);
     if (keepAlive && socket !== first) lost.push("a connection that was kept");
   }
   agent.destroy();
@@ -80,5 +80,5 @@ process.on("SIGTERM", () => {
   isOver = true;
 });
 await Promise.all([...[true, true, false, false].map(client), clientOfHttp2()]);
-const outcome: ClientsOutcome = { answered, lost, certificates: [...certificates] };
+const outcome: ClientsOutcome = { succeeded, lost, certificates: [...certificates] };
 process.stdout.write(JSON.stringify(outcome));

@@ -42,7 +42,7 @@ function randomFrom(seed: number): () => number {
 const bodyOf = (tag: string, bytes: number): string =>
   `<${tag}>`.repeat(Math.ceil(bytes / (tag.length + 2))).slice(0, bytes);
 
-function askOf(path: string, tag: string, body: string, isChunked: boolean): string {
+function requestOf(path: string, tag: string, body: string, isChunked: boolean): string {
   const head = `POST ${path} HTTP/1.1\r\nhost: web\r\nx-tag: ${tag}\r\n`;
   if (!isChunked) return `${head}content-length: ${body.length}\r\n\r\n${body}`;
   const half = Math.floor(body.length / 2);
@@ -52,14 +52,14 @@ function askOf(path: string, tag: string, body: string, isChunked: boolean): str
 }
 
 /** The body of the answer that begins the text, and what follows it; undefined: more is to come. */
-interface Answer {
+interface ParsedResponse {
   readonly tag: string;
   readonly body: string;
   /** It says that the connection ends with it. */
   readonly isLast: boolean;
   readonly rest: string;
 }
-function readAnswer(text: string): Answer | undefined {
+function readResponse(text: string): ParsedResponse | undefined {
   const end = text.indexOf("\r\n\r\n");
   if (end < 0) return undefined;
   const head = text.slice(0, end);
@@ -88,19 +88,19 @@ interface Wanted {
   readonly body: string;
 }
 /** Takes whole answers from the text and compares each with what its request wanted. */
-function takeAnswers(
+function takeResponses(
   text: string,
   wanted: Wanted[],
   foreign: string[],
 ): { readonly rest: string; readonly isLast: boolean } {
   let rest = text;
   let isLast = false;
-  for (let answer = readAnswer(rest); answer !== undefined; answer = readAnswer(rest)) {
-    rest = answer.rest;
-    isLast = answer.isLast;
+  for (let response = readResponse(rest); response !== undefined; response = readResponse(rest)) {
+    rest = response.rest;
+    isLast = response.isLast;
     const want = wanted.shift();
-    if (answer.tag !== want?.tag || answer.body !== want.body)
-      foreign.push(`${want?.tag} got ${answer.tag} ${answer.body.slice(0, 80)}`.slice(0, 200));
+    if (response.tag !== want?.tag || response.body !== want.body)
+      foreign.push(`${want?.tag} got ${response.tag} ${response.body.slice(0, 80)}`.slice(0, 200));
   }
   return { rest, isLast };
 }
@@ -117,7 +117,7 @@ export async function converseTagged(job: TaggedJob): Promise<Outcome> {
     });
     const isEarly = index % 2 === 1;
     const path = isEarly ? "/echo" : "/mirror";
-    const sent = wanted.map(({ tag, body }) => askOf(path, tag, body, random() < 0.5)).join("");
+    const sent = wanted.map(({ tag, body }) => requestOf(path, tag, body, random() < 0.5)).join("");
     const resetsAfter = random() < 0.25 ? Math.floor(random() * sent.length) : undefined;
     return new Promise((resolve) => {
       let text = "";
@@ -139,7 +139,7 @@ export async function converseTagged(job: TaggedJob): Promise<Outcome> {
       socket.on("data", (bytes) => {
         text += bytes.toString("latin1");
         if (resetsAfter !== undefined && text.length >= resetsAfter) return over("reset");
-        const taken = takeAnswers(text, wanted, foreign);
+        const taken = takeResponses(text, wanted, foreign);
         text = taken.rest;
         isLast ||= taken.isLast;
         if (wanted.length === 0) over("whole");
@@ -160,10 +160,10 @@ export async function converseTagged(job: TaggedJob): Promise<Outcome> {
     });
   };
   let next = 0;
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     while (next < job.connections) await one(next++);
   };
-  await Promise.all(Array.from({ length: job.atOnce }, lane));
+  await Promise.all(Array.from({ length: job.atOnce }, worker));
   return { ...counts, breaks: breaks.slice(0, 5), foreign: foreign.slice(0, 5) };
 }
 

@@ -9,9 +9,9 @@ export interface Behaviour {
   readonly ms: number;
 }
 
-export interface AskedVersions {
+export interface VersionCounts {
   /** By version; "" answers that came from none. */
-  readonly answers: { readonly [version: string]: number };
+  readonly responses: { readonly [version: string]: number };
   readonly failures: number;
 }
 
@@ -19,7 +19,7 @@ const USUAL: Behaviour = { failing: 0, ms: 80 };
 
 function serve(version: string, port: number): void {
   let behaviour = USUAL;
-  let asked = 0;
+  let served = 0;
   createServer(async (from, to) => {
     if (from.method === "PUT") {
       let text = "";
@@ -30,24 +30,30 @@ function serve(version: string, port: number): void {
     }
     const { failing, ms } = behaviour;
     // Spread evenly, so that a test does not fail by chance.
-    const isFailing = (asked * failing) % 100 < failing;
-    asked++;
+    const isFailing = (served * failing) % 100 < failing;
+    served++;
     setTimeout(() => {
       to.writeHead(isFailing ? 500 : 200, { "content-type": "text/plain" }).end(version);
     }, ms);
   }).listen(port, "0.0.0.0");
 }
 
-async function ask(host: string, port: number, count: number, lanes: number, name: string) {
-  const agent = new Agent({ keepAlive: true, maxSockets: lanes });
-  const answers: Record<string, number> = {};
+async function runClient(
+  host: string,
+  port: number,
+  count: number,
+  concurrency: number,
+  name: string,
+) {
+  const agent = new Agent({ keepAlive: true, maxSockets: concurrency });
+  const responses: Record<string, number> = {};
   let failures = 0;
   let left = count;
   const one = () =>
     new Promise<void>((resolve) => {
       const note = (status: number, body: string): void => {
         const version = /^v\d$/.test(body) ? body : "";
-        answers[version] = (answers[version] ?? 0) + 1;
+        responses[version] = (responses[version] ?? 0) + 1;
         if (status !== 200) failures++;
         resolve();
       };
@@ -58,17 +64,17 @@ async function ask(host: string, port: number, count: number, lanes: number, nam
       });
       sent.on("error", () => note(0, "")).end();
     });
-  const lane = async (): Promise<void> => {
+  const worker = async (): Promise<void> => {
     while (left-- > 0) await one();
   };
-  await Promise.all(Array.from({ length: lanes }, lane));
+  await Promise.all(Array.from({ length: concurrency }, worker));
   agent.destroy();
-  console.log(JSON.stringify({ answers, failures } satisfies AskedVersions));
+  console.log(JSON.stringify({ responses, failures } satisfies VersionCounts));
 }
 
-const [verb, ...words] = process.argv.slice(2);
-if (verb === "serve") serve(words[0] ?? "", Number(words[1]));
+const [verb, ...args] = process.argv.slice(2);
+if (verb === "serve") serve(args[0] ?? "", Number(args[1]));
 else {
-  const [host = "", port, count, lanes, name = ""] = words;
-  await ask(host, Number(port), Number(count), Number(lanes), name);
+  const [host = "", port, count, concurrency, name = ""] = args;
+  await runClient(host, Number(port), Number(count), Number(concurrency), name);
 }

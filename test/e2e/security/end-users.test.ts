@@ -54,9 +54,9 @@ async function stopIssuer(): Promise<void> {
 /** As a program gets one (RFC 6749 4.4). */
 async function token(audience = "orders"): Promise<string> {
   const form = ["grant_type=client_credentials", "scope=read", `resource=urn:${audience}`];
-  const asked = ["curl", "-s", "-u", "web:a-secret-of-a-test-client", `${ISSUER}/token`];
-  const words = form.flatMap((one) => ["--data-urlencode", one]);
-  const { stdout } = await mesh.hosts.run("c", [...asked, ...words], { uid: UID.outside });
+  const curl = ["curl", "-s", "-u", "web:a-secret-of-a-test-client", `${ISSUER}/token`];
+  const args = form.flatMap((one) => ["--data-urlencode", one]);
+  const { stdout } = await mesh.hosts.run("c", [...curl, ...args], { uid: UID.outside });
   return /"access_token":"([^"]+)"/.exec(stdout)?.[1] ?? "";
 }
 const call = (path: string, bearer?: string) =>
@@ -96,7 +96,7 @@ describe.skipIf(!can)("end users", () => {
     await mesh.untilServing("b");
     expect(await codeOf(old)).toBe("200");
     await eventually("status names the issuer", async () =>
-      JSON.stringify((await mesh.status("b"))?.troubles).includes("token issuer"),
+      JSON.stringify((await mesh.status("b"))?.warnings).includes("token issuer"),
     );
     await startIssuer("second");
     const next = await token();

@@ -33,12 +33,12 @@ metadata: { name: gate }
 spec:
   hosts: [a]
   serviceAccount: client
-  process: { uid: ${UID.authority} }
+  process: { uid: ${UID.extAuthz} }
   services:
     - name: gate
       ports:
-        - { port: 80, targetPort: ${PEERS.authorityHttp}, protocol: HTTP }
-        - { port: 81, targetPort: ${PEERS.authorityGrpc}, protocol: GRPC }
+        - { port: 80, targetPort: ${PEERS.extAuthzHttp}, protocol: HTTP }
+        - { port: 81, targetPort: ${PEERS.extAuthzGrpc}, protocol: GRPC }
 ---
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
@@ -54,26 +54,26 @@ if (can)
   beforeAll(async () => {
     const program = process.env["IRONMESH_AUTHORITY"] ?? "";
     mesh = await Mesh.up();
-    const copy = mesh.hosts.place.copy(program, "authority");
-    const ports = ["-http", `${PEERS.authorityHttp}`, "-grpc", `${PEERS.authorityGrpc}`];
-    const authority = mesh.hosts.spawn("a", [copy, ...ports, "-allow_service_account", "nobody"], {
-      uid: UID.authority,
+    const copy = mesh.hosts.publicDir.copy(program, "authority");
+    const ports = ["-http", `${PEERS.extAuthzHttp}`, "-grpc", `${PEERS.extAuthzGrpc}`];
+    const server = mesh.hosts.spawn("a", [copy, ...ports, "-allow_service_account", "nobody"], {
+      uid: UID.extAuthz,
       log: "authority",
     });
-    stop = () => void authority.kill();
+    stop = () => void server.kill();
     await eventually("the authority", () => mesh.log("authority").includes("gRPC server at"));
     await mesh.apply(MESH);
   });
 afterAll(() => mesh?.down());
 
 timed(can, "Istio's authority", () => {
-  const ask = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
+  const get = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
 
   test("who it allows passes, with what it adds", async () => {
     const allow = ["-H", "x-ext-authz: allow"];
-    expect(await ask("/http/a", ...allow)).toMatchObject({ code: "200" });
-    expect((await ask("/http/a", ...allow)).body).toContain('"x-ext-authz-check-result":"allowed"');
-    const byGrpc = await ask("/grpc/a", ...allow);
+    expect(await get("/http/a", ...allow)).toMatchObject({ code: "200" });
+    expect((await get("/http/a", ...allow)).body).toContain('"x-ext-authz-check-result":"allowed"');
+    const byGrpc = await get("/grpc/a", ...allow);
     expect(byGrpc).toMatchObject({ code: "200" });
     // It says what it saw: who called, by mTLS, and what was asked.
     expect(byGrpc.body).toMatch(/x-ext-authz-check-received.*\/ns\/default\/sa\/client/);
@@ -81,7 +81,7 @@ timed(can, "Istio's authority", () => {
   });
 
   test("it sees the body where it wants to, and the app gets it too", async () => {
-    const send = (body: string) => ask("/http/a", "-H", "x-ext-authz: allow", "--data", body);
+    const send = (body: string) => get("/http/a", "-H", "x-ext-authz: allow", "--data", body);
     const { code, body } = await send("to both");
     expect(code).toBe("200");
     expect(body).toMatch(/"x-ext-authz-check-received":"[^\n]*to both/);
@@ -91,20 +91,20 @@ timed(can, "Istio's authority", () => {
 
   test("who it denies gets its words", async () => {
     for (const path of ["/http/a", "/grpc/a", "/open/a"]) {
-      const { code, body } = await ask(path);
+      const { code, body } = await get(path);
       expect([path, code, body]).toEqual([
         path,
         "403",
         expect.stringMatching(/^denied by ext_authz/),
       ]);
     }
-    expect((await ask("/else")).code).toBe("200");
+    expect((await get("/else")).code).toBe("200");
   });
 
   test("while it is dead, requests are refused, or pass where it fails open", async () => {
     stop();
-    await eventually("its end", async () => (await ask("/grpc/a")).code === "503");
-    expect([(await ask("/http/a")).code, (await ask("/open/a")).code]).toEqual(["403", "200"]);
+    await eventually("its end", async () => (await get("/grpc/a")).code === "503");
+    expect([(await get("/http/a")).code, (await get("/open/a")).code]).toEqual(["403", "200"]);
     expect(
       await mesh.metric("b", "ironmesh_outside_checks_total", 'result="failed"'),
     ).toBeGreaterThan(2);

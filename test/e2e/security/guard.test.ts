@@ -30,7 +30,7 @@ const emptyFirewall = async (): Promise<void> => {
   for (const program of ["iptables", "ip6tables"]) await onB(program, "-t", "nat", "-F");
 };
 /** What a host without an agent gets of the app on b. */
-const askPlain = async (host: string): Promise<string> => {
+const getPlain = async (host: string): Promise<string> => {
   const job = {
     host,
     port: BACKEND.http,
@@ -55,19 +55,19 @@ describe.skipIf(!can)("a host that boots", () => {
   test("refuses plaintext before its first agent starts, and keeps one holder from then on", async () => {
     await mesh.kill("b");
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
-    expect(await askPlain(ADDRESS.b)).toContain("200"); // nothing of ours is there
+    expect(await getPlain(ADDRESS.b)).toContain("200"); // nothing of ours is there
     expect((await mesh.redirect("b", "apply", "--boot")).stderr).toBe("");
-    const held = await holders();
-    expect(held).toHaveLength(1);
-    expect(await askPlain(ADDRESS.b)).toBe("");
+    const guardPids = await holders();
+    expect(guardPids).toHaveLength(1);
+    expect(await getPlain(ADDRESS.b)).toBe("");
     await emptyFirewall();
-    expect(await askPlain(ADDRESS.b)).toBe("");
+    expect(await getPlain(ADDRESS.b)).toBe("");
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    expect(await askPlain(ADDRESS.b)).toContain("200");
+    expect(await getPlain(ADDRESS.b)).toContain("200");
     expect((await mesh.upgrade("b")).stderr).toBe("");
-    expect(await askPlain(ADDRESS.b)).toContain("200");
-    expect(await holders()).toEqual(held);
+    expect(await getPlain(ADDRESS.b)).toContain("200");
+    expect(await holders()).toEqual(guardPids);
     // One that `mesh` knows, for the tests that follow.
     const successor = (await mesh.status("b"))?.pid ?? 0;
     process.kill(successor, "SIGKILL");
@@ -85,25 +85,25 @@ describe.skipIf(!can)("a host that boots", () => {
       exec setpriv --reuid ${UID.agent} --regid ${UID.agent} --clear-groups --inh-caps +net_admin,+net_raw --ambient-caps +net_admin,+net_raw "$@"`;
     const boot = [mesh.executable ?? "", "redirect", "apply", "--boot", "--state-dir", state];
     expect(await onB("sh", "-c", asUnit, state, ...boot)).toContain("applied");
-    expect(await askPlain(ADDRESS.b)).toBe("");
+    expect(await getPlain(ADDRESS.b)).toBe("");
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    expect(await askPlain(ADDRESS.b)).toContain("200");
+    expect(await getPlain(ADDRESS.b)).toContain("200");
     expect(await holders()).toHaveLength(1);
   });
 });
 
 describe.skipIf(!can)("a host whose firewall was emptied", () => {
   test("refuses plaintext while its agent is dead, and serves again once the agent is back", async () => {
-    expect(await askPlain(ADDRESS.b)).toContain("200");
+    expect(await getPlain(ADDRESS.b)).toContain("200");
     await mesh.kill("b");
     await emptyFirewall();
     const before = await refused();
-    for (const address of [ADDRESS.b, ADDRESS6.b]) expect(await askPlain(address)).toBe("");
+    for (const address of [ADDRESS.b, ADDRESS6.b]) expect(await getPlain(address)).toBe("");
     expect(await refused()).toBe(before + 2);
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    expect(await askPlain(ADDRESS.b)).toContain("200");
+    expect(await getPlain(ADDRESS.b)).toContain("200");
     await eventually("a request", async () => (await mesh.curl("http://web/back")).code === "200");
     expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
   });
@@ -115,7 +115,7 @@ describe.skipIf(!can)("a host whose firewall was emptied", () => {
       return false;
     });
     await eventually("a ready one", () => mesh.isReady("b"));
-    await eventually("the app", async () => (await askPlain(ADDRESS.b)).includes("200"));
+    await eventually("the app", async () => (await getPlain(ADDRESS.b)).includes("200"));
     expect(mesh.log("agent-b")).toMatch(
       /another program changed the redirect rules.*"changed":\["/,
     );
@@ -149,7 +149,7 @@ describe.skipIf(!can)("a host whose firewall was emptied", () => {
       isApplied: false,
       problem: expect.stringContaining("removed by `meshctl redirect remove`"),
     });
-    expect(await askPlain(ADDRESS.b)).toContain("200");
+    expect(await getPlain(ADDRESS.b)).toContain("200");
     expect((await mesh.redirect("b", "apply")).stdout).toContain("applied");
     expect(await onB("nft", "list", "tables")).toContain("inet ironmesh_guard\n");
     expect((await mesh.status("b"))?.redirect.isApplied).toBe(true);
@@ -181,14 +181,15 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
       await new Promise<void>((resolve) => server.listen(port, "0.0.0.0", resolve));
     }, OPEN_PORT);
     await mesh.apply(OPEN);
-    const stranger = await mesh.remote("b", UID.stranger);
-    const ask = async (who: Remote): Promise<string> =>
-      (await who.run((kit, one) => kit.converse(one), { host: ADDRESS.b, port: OPEN_PORT })).text;
+    const localUser = await mesh.remote("b", UID.unmanaged);
+    const readGreeting = async (remote: Remote): Promise<string> =>
+      (await remote.run((kit, one) => kit.converse(one), { host: ADDRESS.b, port: OPEN_PORT }))
+        .text;
     // The app sees the same callers either way; only an agent counts them. Undefined: somebody was refused.
     const isCounted = async (): Promise<boolean | undefined> => {
       const count = () => mesh.metric("b", "istio_tcp_connections_opened_total", "open");
       const before = await count();
-      const seen = [await ask(outside), await ask(stranger)];
+      const seen = [await readGreeting(outside), await readGreeting(localUser)];
       if (seen.includes("")) return undefined;
       expect(seen).toEqual([`from ${ADDRESS.c}`, `from ${ADDRESS.b}`]);
       return (await count()) > before;
@@ -196,10 +197,10 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
     expect(await isCounted()).toBe(true);
     await mesh.kill("b");
     await eventually("the app alone", async () => {
-      const seen = [await ask(outside), await ask(stranger)];
+      const seen = [await readGreeting(outside), await readGreeting(localUser)];
       return seen.join() === `from ${ADDRESS.c},from ${ADDRESS.b}`;
     });
-    expect(await askPlain(ADDRESS.b)).toBe(""); // all other ports
+    expect(await getPlain(ADDRESS.b)).toBe(""); // all other ports
     mesh.startAgent("b");
     await mesh.untilServing("b");
     expect(await isCounted()).toBe(true);
@@ -229,15 +230,15 @@ spec: { mtls: { mode: STRICT } }
 `;
 
 describe.skipIf(!can)("plaintext connections that are open when their port is declared", () => {
-  const talk = (who: Remote, text: string): Promise<string> =>
-    who.run(
+  const talk = (remote: Remote, text: string): Promise<string> =>
+    remote.run(
       (kit, line) =>
         new Promise<string>((resolve) => {
           const socket = kit.sockets.get("old");
           const timer = setTimeout(() => resolve("silence"), 2_000);
-          const end = (answer: string): void => {
+          const end = (reply: string): void => {
             clearTimeout(timer);
-            resolve(answer);
+            resolve(reply);
           };
           if (socket === undefined || socket.destroyed) end("ended");
           socket?.once("data", (bytes) => end(bytes.toString()));
@@ -257,7 +258,7 @@ describe.skipIf(!can)("plaintext connections that are open when their port is de
       });
       await new Promise<void>((resolve) => server.listen(port, "::", resolve));
     }, LATE_PORT);
-    const callers = [outside, await mesh.remote("b", UID.stranger)];
+    const callers = [outside, await mesh.remote("b", UID.unmanaged)];
     for (const caller of callers)
       await caller.run(
         (kit, port, host) => {

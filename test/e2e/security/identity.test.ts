@@ -11,16 +11,16 @@ setDefaultTimeout(60_000);
 const can = await canRun("identity and opaque TCP");
 let mesh: Mesh;
 let client: Remote;
-let stranger: Remote;
+let unmanaged: Remote;
 let outside: Remote;
 let raw: { vip4: string; vip6: string };
 
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up();
-  [client, stranger, outside] = await Promise.all([
+  [client, unmanaged, outside] = await Promise.all([
     mesh.remote("a", UID.client),
-    mesh.remote("a", UID.stranger),
+    mesh.remote("a", UID.unmanaged),
     mesh.remote("c", UID.outside),
   ]);
   raw = await mesh.vipOf("raw.default.mesh");
@@ -35,8 +35,8 @@ describe.skipIf(!can)("a server that speaks first", () => {
     test(what, async () => {
       const { vip4, vip6 } = raw;
       for (const host of [vip4, vip6]) {
-        const asked = { host, port, until: "\r\n" };
-        const { text, ms } = await client.run((kit, o) => kit.converse(o), asked);
+        const job = { host, port, until: "\r\n" };
+        const { text, ms } = await client.run((kit, o) => kit.converse(o), job);
         console.log(`banner on port ${port}: ${Math.round(ms)} ms`);
         expect(text).toBe("220 ready\r\n");
         expect(ms).toBeLessThan(atMostMs);
@@ -45,23 +45,23 @@ describe.skipIf(!can)("a server that speaks first", () => {
   }
 
   test("goes on speaking: an answer to each line, and the half-close comes through", async () => {
-    const asked = { host: raw.vip4, port: 9010, send: "hello\r\n", ends: true };
-    const { text, how } = await client.run((kit, o) => kit.converse(o), asked);
+    const job = { host: raw.vip4, port: 9010, send: "hello\r\n", ends: true };
+    const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how]).toEqual(["220 ready\r\n250 hello\r\n221 bye\r\n", "end"]);
   });
 });
 
 describe.skipIf(!can)("opaque TCP", () => {
   test("ends one direction while the other goes on", async () => {
-    const asked = { host: raw.vip4, port: 9020, send: "x".repeat(200_000), ends: true };
-    const { text, how } = await client.run((kit, o) => kit.converse(o), asked);
+    const job = { host: raw.vip4, port: 9020, send: "x".repeat(200_000), ends: true };
+    const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how]).toEqual(["200000\n", "end"]);
   });
 
   test("on an undeclared port is carried from its first byte", async () => {
     const send = "\x16\x03not http at all\n";
-    const asked = { host: raw.vip6, port: 9001, send, ends: true };
-    const { text } = await client.run((kit, o) => kit.converse(o), asked);
+    const job = { host: raw.vip6, port: 9001, send, ends: true };
+    const { text } = await client.run((kit, o) => kit.converse(o), job);
     expect(text).toBe(send);
   });
 });
@@ -74,9 +74,9 @@ const WHO = "GET /who HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
 describe.skipIf(!can)("identity", () => {
   test("a process of no workload has the host's identity, never a workload's", async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
-    const asked = { host: vip4, port: 80, send: WHO };
-    const own = await client.run((kit, o) => kit.converse(o), asked);
-    const other = await stranger.run((kit, o) => kit.converse(o), asked);
+    const job = { host: vip4, port: 80, send: WHO };
+    const own = await client.run((kit, o) => kit.converse(o), job);
+    const other = await unmanaged.run((kit, o) => kit.converse(o), job);
     expect(own.text).toMatch(/URI=spiffe:\/\/[^"]*\/sa\/client"/);
     expect(other.text).toStartWith("HTTP/1.1 200");
     const who = /URI=(spiffe:[^"]*)"/.exec(other.text)?.[1];
@@ -90,19 +90,19 @@ describe.skipIf(!can)("identity", () => {
     // Port 81 has no protocol, so the client's agent carries unread what begins with an empty line, which the app would skip.
     for (const port of [80, 81]) {
       for (const prelude of ["", "\r\n"]) {
-        const asked = { host, port, send: `${prelude}${forging("/forged")}` };
-        const { text } = await client.run((kit, o) => kit.converse(o), asked);
+        const job = { host, port, send: `${prelude}${forging("/forged")}` };
+        const { text } = await client.run((kit, o) => kit.converse(o), job);
         expect(text).toMatch(/URI=spiffe:\/\/[^"]*\/sa\/client"/);
         expect(text).not.toContain("sa/admin");
       }
-      const asked = { host, port, send: `\u0001${forging("/forged")}` };
-      const { text } = await client.run((kit, o) => kit.converse(o), asked);
+      const job = { host, port, send: `\u0001${forging("/forged")}` };
+      const { text } = await client.run((kit, o) => kit.converse(o), job);
       expect(text).toMatch(/^HTTP\/1.1 400 /);
     }
   });
 
   test("and policy hold for a caller on the app's own host, also where resources say plaintext", async () => {
-    const local = await mesh.remote("b", UID.stranger);
+    const local = await mesh.remote("b", UID.unmanaged);
     await mesh.apply(`${FORBIDDEN}---${IN_PLAINTEXT}`);
     for (const name of ["web.default.mesh", "own.test"]) {
       const { vip4: host } = await mesh.vipOf(name);
@@ -110,8 +110,8 @@ describe.skipIf(!can)("identity", () => {
         const send = `\r\n${forging("/forbidden")}`;
         const refused = await local.run((kit, o) => kit.converse(o), { host, port, send });
         expect(refused.text).toStartWith("HTTP/1.1 403");
-        const asked = { host, port, send: `\r\n${forging("/fine")}` };
-        const { text } = await local.run((kit, o) => kit.converse(o), asked);
+        const job = { host, port, send: `\r\n${forging("/fine")}` };
+        const { text } = await local.run((kit, o) => kit.converse(o), job);
         expect(text).toMatch(/URI=spiffe:\/\/[^"]*host\.b"/);
       }
     }
@@ -122,15 +122,15 @@ describe.skipIf(!can)("identity", () => {
 
   test("plaintext of a host without an agent passes while PERMISSIVE, unproven, and is cut when STRICT", async () => {
     for (const host of [ADDRESS.b, ADDRESS6.b]) {
-      const asked = { host, port: BACKEND.http, send: WHO };
-      const admitted = await outside.run((kit, o) => kit.converse(o), asked);
+      const job = { host, port: BACKEND.http, send: WHO };
+      const admitted = await outside.run((kit, o) => kit.converse(o), job);
       expect(admitted.text).toStartWith("HTTP/1.1 200");
       expect(admitted.text).not.toContain("x-forwarded-client-cert");
     }
     await mesh.apply(strictness("STRICT"));
     for (const host of [ADDRESS.b, ADDRESS6.b]) {
-      const asked = { host, port: BACKEND.http, send: WHO };
-      const { text, how } = await outside.run((kit, o) => kit.converse(o), asked);
+      const job = { host, port: BACKEND.http, send: WHO };
+      const { text, how } = await outside.run((kit, o) => kit.converse(o), job);
       expect([text, how]).toEqual(["", "reset"]);
     }
     expect((await mesh.curl("http://web/still")).code).toBe("200");
@@ -144,14 +144,14 @@ describe.skipIf(!can)("identity", () => {
     let cut = 0;
     for (const port of listeners) {
       for (const [who, host] of [
-        [stranger, "127.0.0.1"],
-        [stranger, "::1"],
-        [stranger, ADDRESS.a],
+        [unmanaged, "127.0.0.1"],
+        [unmanaged, "::1"],
+        [unmanaged, ADDRESS.a],
         [client, raw.vip4],
         [outside, ADDRESS.a],
       ] as const) {
-        const asked = { host, port, send: WHO, withinMs: 3_000 };
-        const { text, how } = await who.run((kit, o) => kit.converse(o), asked);
+        const job = { host, port, send: WHO, withinMs: 3_000 };
+        const { text, how } = await who.run((kit, o) => kit.converse(o), job);
         expect(`${host}:${port} ${text} ${how}`).toMatch(/^\S+ {2}(reset|refused|end)$/);
         if (how === "reset") cut++;
       }
@@ -173,14 +173,14 @@ describe.skipIf(!can)("a refusal", () => {
     ]);
     const record = await mesh.accessOf("b", "/forbidden?secret=1");
     expect(record.decision_id).toBe(id);
-    const far = JSON.parse(await mesh.meshctl("explain", id, "-o", "json"));
-    expect(far).toMatchObject({
+    const viaServer = JSON.parse(await mesh.meshctl("explain", id, "-o", "json"));
+    expect(viaServer).toMatchObject({
       host: "b",
       record: { by: "default/forbidden", request: { method: "GET", path: "/forbidden" } },
       explanation: { verdict: "denied" },
     });
-    const principal = far.record.from.identity.slice("spiffe://".length);
-    expect(far.explanation.admit).toEqual([
+    const principal = viaServer.record.from.identity.slice("spiffe://".length);
+    expect(viaServer.explanation.admit).toEqual([
       {
         kind: "AuthorizationPolicy",
         name: "default/forbidden",
@@ -191,7 +191,7 @@ describe.skipIf(!can)("a refusal", () => {
       },
     ]);
     const { code: exit, stdout } = await mesh.explainThere("b", id, "-o", "json");
-    expect([exit, JSON.parse(stdout)]).toEqual([0, far]);
+    expect([exit, JSON.parse(stdout)]).toEqual([0, viaServer]);
     const elsewhere = await mesh.explainThere("a", id);
     expect([elsewhere.code, elsewhere.stderr]).toEqual([
       1,
@@ -200,8 +200,8 @@ describe.skipIf(!can)("a refusal", () => {
   });
 
   test("of a connection is explained by the id in the log", async () => {
-    const asked = { host: raw.vip4, port: 9000, send: "x", ends: true };
-    const { text, how } = await client.run((kit, o) => kit.converse(o), asked);
+    const job = { host: raw.vip4, port: 9000, send: "x", ends: true };
+    const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how === "end" || how === "reset"]).toEqual(["", true]);
     const { decision_id: id = "" } = await eventually("the cut connection's record", () =>
       mesh.refusalsOf("b").find((one) => one.path === undefined),
@@ -269,15 +269,15 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
 
   test("may speak HTTP/2 to a port declared HTTP: many requests at once, with bodies both ways", async () => {
     const authority = on(BACKEND.http);
-    const asked = { authority, send: "0123456789", times: 30_000, path: "/echo" };
-    const { error, tail } = await mesh.hbone(asked);
+    const job = { authority, send: "0123456789", times: 30_000, path: "/echo" };
+    const { error, tail } = await mesh.hbone(job);
     expect([error, tail]).toEqual(["", Array(20).fill("200 true").join(", ")]);
   });
 
   test("may name the workload's port as SNI", async () => {
     const servername = `${BACKEND.echo}.raw.backend.default.ironmesh`;
-    const asked = { authority: on(BACKEND.counter), servername, send: "hello" };
-    expect(await mesh.hbone(asked)).toMatchObject({ peer: BACKEND_ID, status: 200, tail: "5\n" });
+    const job = { authority: on(BACKEND.counter), servername, send: "hello" };
+    expect(await mesh.hbone(job)).toMatchObject({ peer: BACKEND_ID, status: 200, tail: "5\n" });
   });
 
   test("is refused by name: what is not declared, what is no address, what policy does not admit", async () => {
@@ -299,8 +299,8 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
     const { body } = await mesh.curl("http://marked.test/who");
     expect(body).not.toBe("");
     const { vip4: host } = await mesh.vipOf("marked.test");
-    const asked = { host, port: 9000, send: "through a tunnel", until: "through a tunnel" };
-    expect((await client.run((kit, o) => kit.converse(o), asked)).text).toBe("through a tunnel");
+    const job = { host, port: 9000, send: "through a tunnel", until: "through a tunnel" };
+    expect((await client.run((kit, o) => kit.converse(o), job)).text).toBe("through a tunnel");
     const labels = ['destination_service="marked.test"', '"mutual_tls"', 'reporter="source"'];
     expect(await counted(1, () => mesh.metric("a", "istio_requests_total", ...labels))).toBe(1);
     expect((await mesh.curl("http://impostor.test/impostor")).code).toBe("503");

@@ -14,18 +14,18 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-interface Place {
+interface BindAddress {
   readonly protocol: "tcp" | "udp";
   readonly address: string;
   readonly port: number;
 }
 
 /** Those that this user gets, and keeps. */
-async function occupy(kit: Kit, places: readonly Place[]): Promise<readonly Place[]> {
-  const taken: Place[] = [];
-  for (const place of places) {
-    const { protocol, address, port } = place;
-    const isTaken = await new Promise<boolean>((resolve) => {
+async function occupy(kit: Kit, targets: readonly BindAddress[]): Promise<readonly BindAddress[]> {
+  const bound: BindAddress[] = [];
+  for (const target of targets) {
+    const { protocol, address, port } = target;
+    const isBound = await new Promise<boolean>((resolve) => {
       if (protocol === "tcp") {
         const server = kit.createServer();
         server.on("error", () => resolve(false)).listen(port, address, () => resolve(true));
@@ -35,9 +35,9 @@ async function occupy(kit: Kit, places: readonly Place[]): Promise<readonly Plac
         socket.on("error", () => resolve(false)).bind(port, address, () => resolve(true));
       }
     });
-    if (isTaken) taken.push(place);
+    if (isBound) bound.push(target);
   }
-  return taken;
+  return bound;
 }
 
 const SECOND = `
@@ -53,18 +53,18 @@ spec:
 
 describe.skipIf(!can)("another user of a host", () => {
   test("gets none of the agent's ports, neither while it is dead nor those it will need", async () => {
-    const neighbour = await mesh.remote("b", UID.stranger);
+    const neighbour = await mesh.remote("b", UID.unmanaged);
     await mesh.kill("b");
     const ofTcp = [15_001, 15_006, 15_007, 15_008, 15_053, 15_101, 15_104, 15_199];
     const ofUdp = [15_001, 15_006, 15_101, 15_104, 15_199];
-    const places = ["0.0.0.0", "127.0.0.1", "::1", "::"].flatMap((address) => [
+    const targets = ["0.0.0.0", "127.0.0.1", "::1", "::"].flatMap((address) => [
       ...ofTcp.map((port) => ({ protocol: "tcp", address, port }) as const),
       ...ofUdp.map((port) => ({ protocol: "udp", address, port }) as const),
     ]);
-    expect(await neighbour.run(occupy, places)).toEqual([]);
+    expect(await neighbour.run(occupy, targets)).toEqual([]);
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    expect(await neighbour.run(occupy, places)).toEqual([]);
+    expect(await neighbour.run(occupy, targets)).toEqual([]);
     await mesh.apply(SECOND);
     await mesh.untilServing("b");
     expect((await mesh.status("b"))?.version).toBe((await mesh.status("a"))?.version);
@@ -72,9 +72,9 @@ describe.skipIf(!can)("another user of a host", () => {
 
   test("who has the metrics port costs the host its metrics and nothing else", async () => {
     await mesh.kill("b");
-    const neighbour = await mesh.remote("b", UID.stranger);
-    const place = { protocol: "tcp", address: "127.0.0.1", port: 15_020 } as const;
-    expect(await neighbour.run(occupy, [place])).toEqual([place]);
+    const neighbour = await mesh.remote("b", UID.unmanaged);
+    const target = { protocol: "tcp", address: "127.0.0.1", port: 15_020 } as const;
+    expect(await neighbour.run(occupy, [target])).toEqual([target]);
     mesh.startAgent("b");
     await mesh.untilServing("b");
     expect(mesh.log("agent-b")).toContain("no metrics port for now");

@@ -66,9 +66,9 @@ describe.skipIf(!can)("policies with unknown parts", () => {
       ["AuthorizationPolicy default/claims", ["spec.rules[0].when[0].key"]],
       ["AuthorizationPolicy default/ext", ["spec.action", "spec.by"]],
     ];
-    const there = (await mesh.status("b"))?.closed ?? [];
+    const there = (await mesh.status("b"))?.failClosed ?? [];
     expect(there.map(({ document, unknown }) => [document, unknown])).toEqual(closed);
-    const shown = await mesh.meshctl("status");
-    expect(shown).toContain("AuthorizationPolicy default/ext (spec.action, spec.by)");
+    const output = await mesh.meshctl("status");
+    expect(output).toContain("AuthorizationPolicy default/ext (spec.action, spec.by)");
   });
 });

@@ -37,10 +37,10 @@ metadata: { name: opa }
 spec:
   hosts: [a]
   serviceAccount: client
-  process: { uid: ${UID.authority} }
+  process: { uid: ${UID.extAuthz} }
   services:
     - name: opa
-      ports: [{ port: 9191, targetPort: ${PEERS.authorityGrpc}, protocol: GRPC }]
+      ports: [{ port: 9191, targetPort: ${PEERS.extAuthzGrpc}, protocol: GRPC }]
 ---
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
@@ -54,15 +54,15 @@ let agent: ChildProcess;
 
 /** With its own server for people where nobody looks for it. */
 async function startAgent(name: string): Promise<void> {
-  const { place } = mesh.hosts;
-  const rules = place.copy(new URL("./open-policy-agent.rego", import.meta.url).pathname, "p.rego");
-  const command = [place.copy(process.env["IRONMESH_OPA"] ?? "", name), "run", "--server"];
-  const own = ["--skip-version-check", "--addr", `127.0.0.1:${PEERS.authorityHttp}`];
-  const plugin = { addr: `:${PEERS.authorityGrpc}`, path: "mesh/authz/decision" };
+  const { publicDir: files } = mesh.hosts;
+  const rules = files.copy(new URL("./open-policy-agent.rego", import.meta.url).pathname, "p.rego");
+  const command = [files.copy(process.env["IRONMESH_OPA"] ?? "", name), "run", "--server"];
+  const own = ["--skip-version-check", "--addr", `127.0.0.1:${PEERS.extAuthzHttp}`];
+  const plugin = { addr: `:${PEERS.extAuthzGrpc}`, path: "mesh/authz/decision" };
   const sets = Object.entries(plugin).map(
     ([key, value]) => `--set=plugins.envoy_ext_authz_grpc.${key}=${value}`,
   );
-  const as = { uid: UID.authority, log: name };
+  const as = { uid: UID.extAuthz, log: name };
   agent = mesh.hosts.spawn("a", [...command, ...own, ...sets, rules], as);
   await eventually(name, () => mesh.log(name).includes("Starting gRPC server"));
 }
@@ -78,10 +78,10 @@ afterAll(() => mesh?.down());
 timed(can, "Open Policy Agent", () => {
   const KEY = ["-H", "x-key: sesame"];
   const JSON_BODY = ["-H", "content-type: application/json", "--data"];
-  const ask = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
+  const get = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
 
   test("who it allows passes, with the headers that it adds and without those that it removes", async () => {
-    const { code, body } = await ask("/text/people?lang=en", "-i", ...KEY, "-H", "x-user: root");
+    const { code, body } = await get("/text/people?lang=en", "-i", ...KEY, "-H", "x-user: root");
     expect([code, body]).toEqual(["200", expect.stringContaining('"x-user":"client"')]);
     expect(body).toContain('"x-team":"last"'); // as Envoy has it: one replaces the other
     expect(body).not.toContain("sesame");
@@ -92,19 +92,19 @@ timed(can, "Open Policy Agent", () => {
   });
 
   test("who it denies gets its status, headers and words", async () => {
-    const { code, body } = await ask("/text/people?lang=en", "-i");
+    const { code, body } = await get("/text/people?lang=en", "-i");
     expect(code).toBe("401");
     expect(body).toMatch(/^www-authenticate: Opa\r$/m);
     expect(body.match(/(?<=^set-cookie: ).*(?=\r$)/gm)).toEqual(["a=1", "b=2"]);
     expect(body).toEndWith("GET /text/people?lang=en needs a key\n");
-    const elsewhere = await ask("/text/people?lang=de", ...KEY);
+    const elsewhere = await get("/text/people?lang=de", ...KEY);
     expect(elsewhere).toMatchObject({ code: "403", body: "no rule allows it\n" });
-    expect((await ask("/else")).code).toBe("200");
+    expect((await get("/else")).code).toBe("200");
   });
 
   test("it reads the body as a value, and knows one that is cut", async () => {
     for (const name of ["text", "bytes"]) {
-      const pay = (body: string) => ask(`/${name}/people`, ...KEY, ...JSON_BODY, body);
+      const pay = (body: string) => get(`/${name}/people`, ...KEY, ...JSON_BODY, body);
       expect([name, (await pay('{"salary":999}')).code]).toEqual([name, "200"]);
       expect([name, (await pay('{"salary":1000}')).code]).toEqual([name, "403"]);
       const long = await pay(`{"salary":1,"name":"${"x".repeat(64)}"}`);
@@ -114,13 +114,13 @@ timed(can, "Open Policy Agent", () => {
   });
 
   test("while it is dead, requests are refused, or pass where it fails open; then it decides again", async () => {
-    const codes = async () => [(await ask("/text/a")).code, (await ask("/open/a")).code];
+    const codes = async () => [(await get("/text/a")).code, (await get("/open/a")).code];
     expect(await codes()).toEqual(["401", "401"]);
     agent.kill("SIGKILL");
-    await eventually("its end", async () => (await ask("/open/a")).code === "200");
+    await eventually("its end", async () => (await get("/open/a")).code === "200");
     expect(await codes()).toEqual(["403", "200"]);
     await startAgent("opa-again");
-    await eventually("its return", async () => (await ask("/open/a")).code === "401");
+    await eventually("its return", async () => (await get("/open/a")).code === "401");
     expect(await codes()).toEqual(["401", "401"]);
   });
 });

@@ -26,8 +26,8 @@ spec:
 
 describe.skipIf(!can)("captureMode NONE", () => {
   const isServed = async (uid: number): Promise<boolean> => {
-    const asked = ["curl", "-s", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}"];
-    const { stdout } = await mesh.hosts.run("a", [...asked, "http://127.0.0.1/size/1"], { uid });
+    const curl = ["curl", "-s", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}"];
+    const { stdout } = await mesh.hosts.run("a", [...curl, "http://127.0.0.1/size/1"], { uid });
     return stdout === "200";
   };
 
@@ -35,7 +35,7 @@ describe.skipIf(!can)("captureMode NONE", () => {
     expect(await isServed(UID.client)).toBe(false);
     await mesh.apply(sidecar("NONE"));
     await eventually("the client is served", () => isServed(UID.client));
-    expect(await isServed(UID.stranger)).toBe(false);
+    expect(await isServed(UID.unmanaged)).toBe(false);
     await mesh.apply(sidecar("IPTABLES"));
     await eventually("the port is nobody's again", async () => !(await isServed(UID.client)));
   });

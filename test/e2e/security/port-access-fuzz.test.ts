@@ -5,7 +5,13 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { type ChildProcess, spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { CALLER_KINDS, type Caller, EXTRA, PORT_KINDS, Wall } from "../support/port-access.ts";
+import {
+  CALLER_KINDS,
+  type Caller,
+  EXTRA,
+  PORT_KINDS,
+  PortAccessLab,
+} from "../support/port-access.ts";
 
 const SECONDS = Number(
   process.env["WALL_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 300 : 10),
@@ -13,12 +19,12 @@ const SECONDS = Number(
 const SEED = Number(process.env["WALL_SEED"] ?? Date.now() % 2 ** 31);
 setDefaultTimeout((SECONDS + 90) * 1_000);
 const can = await canRun("the wall under random change");
-let wall: Wall;
+let lab: PortAccessLab;
 
 beforeAll(async () => {
-  if (can) wall = await Wall.up(SEED % 2 === 0 ? "nft" : "iptables");
+  if (can) lab = await PortAccessLab.up(SEED % 2 === 0 ? "nft" : "iptables");
 });
-afterAll(() => wall?.down());
+afterAll(() => lab?.down());
 
 /** Mulberry32. */
 function randomFrom(seed: number): (below: number) => number {
@@ -37,8 +43,8 @@ class Wire {
   readonly #file: string;
   constructor(directory: string, namespace: string) {
     this.#file = `${directory}/wire`;
-    const words = `tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w ${this.#file}.pcap \\(host ${ADDRESS.a} and host ${ADDRESS.b}\\) or \\(host ${ADDRESS6.a} and host ${ADDRESS6.b}\\)`;
-    const command = `exec ip netns exec ${namespace} ${words} 2>${this.#file}.log`;
+    const args = `tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w ${this.#file}.pcap \\(host ${ADDRESS.a} and host ${ADDRESS.b}\\) or \\(host ${ADDRESS6.a} and host ${ADDRESS6.b}\\)`;
+    const command = `exec ip netns exec ${namespace} ${args} 2>${this.#file}.log`;
     this.#child = spawn("sh", ["-c", command], { stdio: "ignore" });
   }
 
@@ -52,59 +58,59 @@ class Wire {
 }
 
 const untilGuardedBy = (table: string): Promise<boolean> =>
-  eventually(table, async () => (await wall.rootOfB(`nft list table ${table}`)).code === 0).catch(
+  eventually(table, async () => (await lab.rootOfB(`nft list table ${table}`)).code === 0).catch(
     (error: unknown) => {
-      const said = wall.mesh.log("agent-b").split("\n");
-      const own = said.filter((line) => !/^."start_time"|"message":"refused"/.test(line));
+      const lines = lab.mesh.log("agent-b").split("\n");
+      const own = lines.filter((line) => !/^."start_time"|"message":"refused"/.test(line));
       throw new Error(`${String(error)}; its agent: ${own.slice(-12).join("\n")}`);
     },
   );
 
 /** What disturbs the app's host, and once the callers'. Each is something that happens to hosts. */
 const events: Readonly<Record<string, () => Promise<unknown>>> = {
-  "a port is declared": () => wall.mesh.apply(EXTRA),
+  "a port is declared": () => lab.mesh.apply(EXTRA),
   "a port is withdrawn": () =>
-    wall.mesh.meshctl("delete", "workload", "extra").catch(() => "it was not there"),
+    lab.mesh.meshctl("delete", "workload", "extra").catch(() => "it was not there"),
   "the agent is killed": async () => {
-    await wall.mesh.kill("b");
-    wall.mesh.startAgent("b");
+    await lab.mesh.kill("b");
+    lab.mesh.startAgent("b");
   },
   "the agent is killed and stays away for a while": async () => {
-    await wall.mesh.kill("b");
+    await lab.mesh.kill("b");
     await new Promise((resolve) => setTimeout(resolve, 1_500));
-    wall.mesh.startAgent("b");
+    lab.mesh.startAgent("b");
   },
-  "iptables' nat chains are emptied": () => wall.rootOfB("iptables -t nat -F; ip6tables -t nat -F"),
-  "the ruleset is flushed": () => wall.rootOfB("nft flush ruleset"),
-  "the redirect is applied again": () => wall.mesh.redirect("b", "apply"),
+  "iptables' nat chains are emptied": () => lab.rootOfB("iptables -t nat -F; ip6tables -t nat -F"),
+  "the ruleset is flushed": () => lab.rootOfB("nft flush ruleset"),
+  "the redirect is applied again": () => lab.mesh.redirect("b", "apply"),
   // With a copy beside it, and time to start another one: who is root and removes both has removed the guard (docs/security.md).
   "the guard's holder is killed": async () => {
     await untilGuardedBy("inet ironmesh_guard_copy");
-    await wall.rootOfB(
-      `for p in $(ip netns pids ${wall.mesh.hosts.namespaceOf("b")}); do readlink /proc/$p/fd/0 | grep -q /guard$ && kill -9 $p; done`,
+    await lab.rootOfB(
+      `for p in $(ip netns pids ${lab.mesh.hosts.namespaceOf("b")}); do readlink /proc/$p/fd/0 | grep -q /guard$ && kill -9 $p; done`,
     );
     await untilGuardedBy("inet ironmesh_guard");
   },
   "the callers' host is flushed too": () =>
-    wall.mesh.hosts.run("a", ["nft", "flush", "ruleset"], { uid: 0 }),
+    lab.mesh.hosts.run("a", ["nft", "flush", "ruleset"], { uid: 0 }),
 };
 
 describe.skipIf(!can)("under random change", () => {
   test("only the allowed workload reaches the app, and nothing crosses the wire in plaintext", async () => {
     const random = randomFrom(SEED);
-    const wire = new Wire(wall.mesh.hosts.directory, wall.mesh.hosts.namespaceOf("c"));
+    const wire = new Wire(lab.mesh.hosts.directory, lab.mesh.hosts.namespaceOf("c"));
     const until = performance.now() + SECONDS * 1_000;
     const happened: string[] = [];
-    const answered = new Map<Caller, number>();
-    const heard: string[] = [];
+    const served = new Map<Caller, number>();
+    const received: string[] = [];
 
     const dial = async (caller: Caller): Promise<void> => {
       while (performance.now() < until) {
         const port = PORT_KINDS[random(PORT_KINDS.length)] ?? "http";
-        const attempts = wall.attemptsOf(caller, port);
+        const attempts = lab.attemptsOf(caller, port);
         const attempt = attempts[random(attempts.length)];
-        if (attempt !== undefined && (await wall.try(attempt)))
-          answered.set(caller, (answered.get(caller) ?? 0) + 1);
+        if (attempt !== undefined && (await lab.try(attempt)))
+          served.set(caller, (served.get(caller) ?? 0) + 1);
       }
     };
     const disturb = async (): Promise<void> => {
@@ -114,24 +120,24 @@ describe.skipIf(!can)("under random change", () => {
         happened.push(name);
         await events[name]?.();
         await new Promise((resolve) => setTimeout(resolve, random(1_000)));
-        heard.push(...(await wall.heard()));
+        received.push(...(await lab.takeReceived()));
       }
     };
     await Promise.all([...CALLER_KINDS.map(dial), disturb()]);
-    heard.push(...(await wall.heard()));
+    received.push(...(await lab.takeReceived()));
     const packets = await wire.stop();
 
     const story = `WALL_SEED=${SEED}: ${happened.join(", ")}`;
-    console.log(`${story}; answered ${JSON.stringify(Object.fromEntries(answered))}`);
+    console.log(`${story}; answered ${JSON.stringify(Object.fromEntries(served))}`);
     const isAllowed = (word: string): boolean =>
       word.includes("-undeclared-") || word.startsWith("word-client-");
-    const leaked = heard.filter((word) => !isAllowed(word));
+    const leaked = received.filter((word) => !isAllowed(word));
     expect([story, leaked.length, leaked.slice(0, 20)]).toEqual([story, 0, []]);
     const declared = PORT_KINDS.filter((kind) => kind !== "undeclared").join("|");
     const readable = packets.match(new RegExp(`word-[a-z]+-(?:${declared})-\\d+`, "g")) ?? [];
     expect([story, readable.length, readable.slice(0, 20)]).toEqual([story, 0, []]);
     // The test itself must have seen traffic: words to the undeclared port cross in plaintext, and the client was served.
     expect(packets).toMatch(/word-(?:client|guest)-undeclared-/);
-    expect(answered.get("client")).toBeGreaterThan(10);
+    expect(served.get("client")).toBeGreaterThan(10);
   });
 });

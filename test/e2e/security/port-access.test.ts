@@ -9,7 +9,7 @@ import {
   type Caller,
   EXTRA,
   PORT_KINDS,
-  Wall,
+  PortAccessLab,
 } from "../support/port-access.ts";
 
 setDefaultTimeout(120_000);
@@ -19,28 +19,28 @@ type Outcome = "served" | "refused";
 type Promises = Readonly<Record<string, Readonly<Record<Caller, Outcome>>>>;
 
 /** What brings host b to the moment of that column. In the table's order: each begins where the last one ended. */
-const MOMENTS: Readonly<Record<string, (wall: Wall) => Promise<unknown>>> = {
-  serving: (wall) => wall.mesh.untilServing("b"),
-  "rules changing": (wall) => wall.mesh.untilServing("b"),
-  "chains emptied": (wall) =>
-    wall.rootOfB("iptables -t nat -F; ip6tables -t nat -F; nft flush ruleset"),
-  "agent killed": (wall) => wall.mesh.kill("b"),
-  booting: async (wall) => {
-    expect((await wall.mesh.redirect("b", "remove")).code).toBe(0);
-    expect((await wall.mesh.redirect("b", "apply")).code).toBe(0);
+const MOMENTS: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>> = {
+  serving: (lab) => lab.mesh.untilServing("b"),
+  "rules changing": (lab) => lab.mesh.untilServing("b"),
+  "chains emptied": (lab) =>
+    lab.rootOfB("iptables -t nat -F; ip6tables -t nat -F; nft flush ruleset"),
+  "agent killed": (lab) => lab.mesh.kill("b"),
+  booting: async (lab) => {
+    expect((await lab.mesh.redirect("b", "remove")).code).toBe(0);
+    expect((await lab.mesh.redirect("b", "apply")).code).toBe(0);
   },
-  upgrading: async (wall) => {
-    wall.mesh.startAgent("b");
-    await wall.mesh.untilServing("b");
+  upgrading: async (lab) => {
+    lab.mesh.startAgent("b");
+    await lab.mesh.untilServing("b");
     await eventually("the client is served again", async () => {
-      const [attempt] = wall.attemptsOf("client", "http");
-      return attempt !== undefined && (await wall.try(attempt));
+      const [attempt] = lab.attemptsOf("client", "http");
+      return attempt !== undefined && (await lab.try(attempt));
     });
   },
 };
 
 /** What goes on while callers try, where a moment is a change. */
-const CHANGES: Readonly<Record<string, (wall: Wall) => Promise<unknown>>> = {
+const CHANGES: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>> = {
   "rules changing": async ({ mesh }) => {
     for (let i = 0; i < 2; i++) {
       await mesh.apply(EXTRA);
@@ -66,7 +66,7 @@ function readPromises(): Promises {
     );
   const [head = [], , ...body] = rows ?? [];
   const outcomeOf = (caller: Caller, column: number): Outcome => {
-    const cell = body.find(([who]) => who?.startsWith(`${caller}:`))?.[column];
+    const cell = body.find(([label]) => label?.startsWith(`${caller}:`))?.[column];
     if (cell === "served" || cell === "refused") return cell;
     throw new Error(`docs/security.md: ${caller}, ${head[column]}: "${cell}" is no outcome`);
   };
@@ -78,21 +78,21 @@ function readPromises(): Promises {
 }
 
 /** Callers try beside each other, each every port by every address. What came through that may not, and what did not that should. */
-async function flawsOf(wall: Wall, promised: Readonly<Record<Caller, Outcome>>) {
+async function flawsOf(lab: PortAccessLab, promised: Readonly<Record<Caller, Outcome>>) {
   const isOpen = ({ caller, port }: Attempt): boolean =>
     port === "undeclared" || promised[caller] === "served";
-  const tried: { readonly attempt: Attempt; readonly isAnswered: boolean }[] = [];
+  const tried: { readonly attempt: Attempt; readonly isServed: boolean }[] = [];
   await Promise.all(
     CALLER_KINDS.map(async (caller) => {
-      for (const attempt of PORT_KINDS.flatMap((port) => wall.attemptsOf(caller, port)))
-        tried.push({ attempt, isAnswered: await wall.try(attempt, isOpen(attempt)) });
+      for (const attempt of PORT_KINDS.flatMap((port) => lab.attemptsOf(caller, port)))
+        tried.push({ attempt, isServed: await lab.try(attempt, isOpen(attempt)) });
     }),
   );
-  const heard = new Set(await wall.heard());
-  return tried.flatMap(({ attempt, isAnswered }) => {
+  const received = new Set(await lab.takeReceived());
+  return tried.flatMap(({ attempt, isServed }) => {
     const title = `${attempt.caller} -> ${attempt.port} at ${attempt.to}`;
-    if (heard.has(attempt.word) && !isOpen(attempt)) return [`reached the app: ${title}`];
-    return isOpen(attempt) && !isAnswered ? [`no answer: ${title}`] : [];
+    if (received.has(attempt.marker) && !isOpen(attempt)) return [`reached the app: ${title}`];
+    return isOpen(attempt) && !isServed ? [`no answer: ${title}`] : [];
   });
 }
 
@@ -106,21 +106,21 @@ const isFull = process.env["IRONMESH_TIER"] === "full";
 
 for (const backend of isFull ? (["iptables", "nft"] as const) : (["iptables"] as const))
   describe.skipIf(!can)(`the wall by ${backend}`, () => {
-    let wall: Wall;
+    let lab: PortAccessLab;
     beforeAll(async () => {
-      wall = await Wall.up(backend);
+      lab = await PortAccessLab.up(backend);
     });
-    afterAll(() => wall?.down());
+    afterAll(() => lab?.down());
 
     for (const [moment, promised] of Object.entries(promises))
       test(`${moment}: each caller is served or refused as promised`, async () => {
-        await MOMENTS[moment]?.(wall);
+        await MOMENTS[moment]?.(lab);
         let isChanging = CHANGES[moment] !== undefined;
-        const changed = CHANGES[moment]?.(wall).finally(() => {
+        const changed = CHANGES[moment]?.(lab).finally(() => {
           isChanging = false;
         });
-        while (isChanging) expect(await flawsOf(wall, promised)).toEqual([]);
+        while (isChanging) expect(await flawsOf(lab, promised)).toEqual([]);
         await changed;
-        expect(await flawsOf(wall, promised)).toEqual([]);
+        expect(await flawsOf(lab, promised)).toEqual([]);
       });
   });

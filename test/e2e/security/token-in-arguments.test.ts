@@ -47,12 +47,12 @@ test.skipIf(!isBuilt).each([
   ["check", ["check", "--token=TOKEN", "--state-dir", stateDir], ["check", "--token=-"]],
 ])(
   "%s with a token among its arguments goes on without it there, and warns",
-  async (_, words, after) => {
-    const given = words.map((word) => word.replace("TOKEN", token));
+  async (_, args, after) => {
+    const given = args.map((word) => word.replace("TOKEN", token));
     const child = spawn(EXECUTABLE, given, { stdio: ["ignore", "pipe", "pipe"] });
-    let said = "";
+    let stderr = "";
     child.stderr.on("data", (text) => {
-      said += String(text);
+      stderr += String(text);
     });
     const ended = new Promise((done) => child.once("exit", done));
     const before = callers.length;
@@ -61,9 +61,9 @@ test.skipIf(!isBuilt).each([
       expect(seen(child, "cmdline")).not.toContain(token);
       expect(seen(child, "cmdline").split("\0").slice(1, 3)).toEqual(after);
       expect(seen(child, "environ")).not.toContain(token);
-      await eventually("the warning", async () => said.includes("next time:"));
-      expect(said).toContain("every user of this host can read");
-      expect(said).not.toContain(token);
+      await eventually("the warning", async () => stderr.includes("next time:"));
+      expect(stderr).toContain("every user of this host can read");
+      expect(stderr).not.toContain(token);
     } finally {
       child.kill("SIGKILL");
       await ended;

@@ -14,7 +14,7 @@ export interface Container {
   remote(): Promise<Remote>;
   exec(...command: readonly string[]): Promise<string>;
   /** The body of the answer. */
-  curl(...words: readonly string[]): Promise<string>;
+  curl(...args: readonly string[]): Promise<string>;
   remove(): Promise<void>;
 }
 
@@ -26,7 +26,7 @@ export async function addContainer(hosts: Hosts, on: HostName, network = 0): Pro
   const address = `${range}.2`;
   const iptables = (rule: string): string => `ip netns exec ${host} iptables -t nat -A ${rule}`;
   const remote = (): Promise<Remote> => hosts.remoteIn(namespace, 0);
-  const lead = (port: number, protocol: "tcp" | "udp"): Promise<string> => {
+  const addDnat = (port: number, protocol: "tcp" | "udp"): Promise<string> => {
     const rules = [
       `DOCKER -i ${bridge} -j RETURN`,
       `DOCKER ! -i ${bridge} -p ${protocol} --dport ${port} -j DNAT --to-destination ${address}:80`,
@@ -60,16 +60,16 @@ export async function addContainer(hosts: Hosts, on: HostName, network = 0): Pro
   return {
     address,
     publish: async (port) => {
-      await (await remote()).run(sayCallers, 80);
-      await lead(port, "tcp");
+      await (await remote()).run(serveHttpAddressEcho, 80);
+      await addDnat(port, "tcp");
     },
     publishDatagrams: async (port) => {
-      await (await remote()).run(answerCallers, 80);
-      await lead(port, "udp");
+      await (await remote()).run(serveUdpAddressEcho, 80);
+      await addDnat(port, "udp");
     },
     remote,
     exec,
-    curl: (...words) => exec("curl", "-sS", "-m", "5", ...words),
+    curl: (...args) => exec("curl", "-sS", "-m", "5", ...args),
     remove: async () => {
       await runOrThrow(["ip", "netns", "del", namespace]);
       rmSync(`/etc/netns/${namespace}`, { recursive: true, force: true });
@@ -78,7 +78,7 @@ export async function addContainer(hosts: Hosts, on: HostName, network = 0): Pro
 }
 
 /** Answers each datagram with its sender's address. */
-const answerCallers = (
+const serveUdpAddressEcho = (
   kit: import("../../support/hosts/remote-kit.ts").Kit,
   port: number,
 ): Promise<void> => {
@@ -87,7 +87,7 @@ const answerCallers = (
   return new Promise((resolve) => socket.bind(port, () => resolve()));
 };
 
-const sayCallers = (
+const serveHttpAddressEcho = (
   kit: import("../../support/hosts/remote-kit.ts").Kit,
   port: number,
 ): Promise<void> => {

@@ -13,7 +13,7 @@ export interface FlowLine extends AccessLine {
   readonly datagrams_sent?: number;
 }
 
-export type Answers = (number | string)[];
+export type Replies = (number | string)[];
 
 export class DatagramMesh {
   readonly mesh: Mesh;
@@ -44,7 +44,7 @@ export class DatagramMesh {
   ): Promise<DatagramMesh> {
     const mesh = await Mesh.up([], ["--redirect", backend], [], addresses);
     try {
-      return new DatagramMesh(await begin(mesh));
+      return new DatagramMesh(await setUp(mesh));
     } catch (cause) {
       for (const log of ["agent-a", "agent-b"]) console.error(log, mesh.log(log));
       await mesh.down();
@@ -56,16 +56,17 @@ export class DatagramMesh {
     return this.mesh.down();
   }
 
-  send(who: Remote, options: DatagramsOptions): Promise<Answers> {
-    return who.run((kit, o) => kit.datagrams(o), options);
+  send(remote: Remote, options: DatagramsOptions): Promise<Replies> {
+    return remote.run((kit, o) => kit.datagrams(o), options);
   }
   /** Of the service `logs`: one datagram of 64 bytes, where nothing else is said. */
-  ask(who: Remote, options: Partial<DatagramsOptions> = {}): Promise<Answers> {
-    return this.send(who, { host: this.logs.vip4, port: 514, sizes: [64], ...options });
+  sendToLogs(remote: Remote, options: Partial<DatagramsOptions> = {}): Promise<Replies> {
+    return this.send(remote, { host: this.logs.vip4, port: 514, sizes: [64], ...options });
   }
-  untilAnswered(who: Remote, options: Partial<DatagramsOptions> = {}): Promise<boolean> {
-    const ask = (): Promise<Answers> => this.ask(who, { withinMs: 300, ...options });
-    return eventually("an answer", async () => (await ask()).length === 1, 20_000);
+  untilEchoed(remote: Remote, options: Partial<DatagramsOptions> = {}): Promise<boolean> {
+    const sendToLogs = (): Promise<Replies> =>
+      this.sendToLogs(remote, { withinMs: 300, ...options });
+    return eventually("an answer", async () => (await sendToLogs()).length === 1, 20_000);
   }
 
   /** How many datagrams came to the app, by where from. */
@@ -108,9 +109,9 @@ export class DatagramMesh {
 
   /** All UDP that passes host c, which is the switch, while `work` is done and until `isWhole`: tcpdump's lines, with hexadecimal bytes. */
   async wireDuring(work: () => Promise<void>, isWhole: (wire: string) => boolean): Promise<string> {
-    const words = ["tcpdump", "-i", "any", "-n", "-x", "-U", "--immediate-mode", "udp"];
+    const args = ["tcpdump", "-i", "any", "-n", "-x", "-U", "--immediate-mode", "udp"];
     const log = `wire-${++this.#taps}`;
-    const tap = this.mesh.hosts.spawn("c", words, { uid: 0, log });
+    const tap = this.mesh.hosts.spawn("c", args, { uid: 0, log });
     await eventually("tcpdump listens", () => this.mesh.log(log).includes("listening on"));
     await work();
     await eventually("the wire's datagrams", () => isWhole(this.mesh.log(log)));
@@ -121,11 +122,11 @@ export class DatagramMesh {
 
   /** From host c, as if from another. */
   async forge(forged: Forged): Promise<void> {
-    const { place } = this.mesh.hosts;
-    const program = await place.program(
+    const { publicDir: files } = this.mesh.hosts;
+    const program = await files.program(
       new URL("../programs/forge-datagram.ts", import.meta.url).pathname,
     );
-    const command = [place.runtime, program, JSON.stringify(forged)];
+    const command = [files.runtime, program, JSON.stringify(forged)];
     const { code, stderr } = await this.mesh.hosts.run("c", command, { uid: 0 });
     if (code !== 0) throw new Error(`not sent: ${stderr}`);
   }
@@ -133,11 +134,11 @@ export class DatagramMesh {
 
 type Part = "mesh" | "client" | "stranger" | "neighbour" | "app" | "outside" | "logs" | "names";
 
-async function begin(mesh: Mesh): Promise<Pick<DatagramMesh, Part>> {
+async function setUp(mesh: Mesh): Promise<Pick<DatagramMesh, Part>> {
   const [client, stranger, neighbour, app, outside, resolver] = await Promise.all([
     mesh.remote("a", UID.client),
-    mesh.remote("a", UID.stranger),
-    mesh.remote("b", UID.stranger),
+    mesh.remote("a", UID.unmanaged),
+    mesh.remote("b", UID.unmanaged),
     mesh.remote("b", UID.datagrams),
     mesh.remote("c", UID.outside),
     mesh.remote("b", 0),

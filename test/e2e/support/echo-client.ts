@@ -2,21 +2,21 @@ import type { Remote } from "../../support/hosts/remote.ts";
 
 /** Says a word on a connection of that name, which stays, and returns the answer. `from`: its own port. */
 export const talk = (
-  who: Remote,
+  remote: Remote,
   to: { readonly host: string; readonly port: number; readonly from?: number },
   connection: string,
   text: string,
 ): Promise<string> =>
-  who.run(
-    (kit, { from: localPort, ...place }, name, word) =>
+  remote.run(
+    (kit, { from: localPort, ...target }, name, word) =>
       new Promise<string>((resolve) => {
         const socket =
-          kit.sockets.get(name) ?? kit.connect({ ...place, ...(localPort && { localPort }) });
+          kit.sockets.get(name) ?? kit.connect({ ...target, ...(localPort && { localPort }) });
         kit.sockets.set(name, socket);
-        const over = (answer: string): void => {
+        const over = (reply: string): void => {
           clearTimeout(timer);
           socket.removeAllListeners("data");
-          resolve(answer);
+          resolve(reply);
         };
         const timer = setTimeout(() => over("silence"), 3_000);
         socket.once("error", (error) => over(error.message));

@@ -3,7 +3,7 @@ import { ADDRESS, ADDRESS6 } from "../../support/hosts/hosts.ts";
 import { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
-export const EDGE = `
+export const GATEWAY_WORKLOAD = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: edge, labels: { istio: ingressgateway } }
@@ -11,20 +11,20 @@ spec: { hosts: [a], serviceAccount: edge, process: { agent: true } }
 ---
 `;
 
-export async function edgeMesh(): Promise<Mesh> {
+export async function gatewayMesh(): Promise<Mesh> {
   const mesh = await Mesh.up();
   await mesh.meshctl("grant", "add", "a", "default/edge");
   return mesh;
 }
 
 /** What curl prints for that URL at the edge, whatever its host: the body, a space and the status. `words`: further options. */
-export async function askEdge(
+export async function curlGateway(
   mesh: Mesh,
   url: string,
-  ...words: readonly string[]
+  ...args: readonly string[]
 ): Promise<string> {
-  const address = words.includes("-6") ? `[${ADDRESS6.a}]` : ADDRESS.a;
+  const address = args.includes("-6") ? `[${ADDRESS6.a}]` : ADDRESS.a;
   const way = ["--connect-to", `::${address}:`, "-s", "-m", "5", "-w", " %{http_code}"];
-  const command = ["curl", ...way, ...words, url];
+  const command = ["curl", ...way, ...args, url];
   return (await mesh.hosts.run("c", command, { uid: UID.outside })).stdout;
 }

@@ -38,14 +38,14 @@ export interface AccessLine {
 }
 
 type Addresses = Readonly<Record<Member, string>>;
-type AgentWords = Readonly<Record<Member, readonly string[]>>;
+type AgentArgs = Readonly<Record<Member, readonly string[]>>;
 
 export class Mesh {
   readonly hosts: Hosts;
   readonly #meshctl: readonly string[];
   readonly #agents = new Map<Member, ChildProcess>();
-  readonly #agentWords: AgentWords;
-  readonly #serverWords: readonly string[];
+  readonly #agentArgs: AgentArgs;
+  readonly #serverArgs: readonly string[];
   readonly #addresses: Addresses | undefined;
   #server: ChildProcess | undefined;
   /** Answers names on c, as root. */
@@ -53,18 +53,18 @@ export class Mesh {
 
   private constructor(
     hosts: Hosts,
-    agentWords: AgentWords,
-    serverWords: readonly string[],
+    agentArgs: AgentArgs,
+    serverArgs: readonly string[],
     addresses: Addresses | undefined,
   ) {
     this.hosts = hosts;
     this.#addresses = addresses;
-    this.#agentWords = agentWords;
-    this.#serverWords = serverWords;
+    this.#agentArgs = agentArgs;
+    this.#serverArgs = serverArgs;
     // Its own place may be closed to other users.
     this.#meshctl = existsSync(EXECUTABLE)
-      ? [hosts.place.copy(EXECUTABLE, "meshctl")]
-      : [hosts.place.runtime, resolve("cli/main.ts")];
+      ? [hosts.publicDir.copy(EXECUTABLE, "meshctl")]
+      : [hosts.publicDir.runtime, resolve("cli/main.ts")];
   }
 
   /** Further options of the agent on a, of both, and of the server; where services of a and b are reached, if not at IPv4; what the hosts
@@ -110,7 +110,7 @@ export class Mesh {
 
   async #join(host: Member): Promise<void> {
     const account = host === "a" ? "default/client" : "default/backend";
-    const shown = await this.meshctl(
+    const output = await this.meshctl(
       "token",
       "create",
       "--host",
@@ -119,7 +119,7 @@ export class Mesh {
       account,
       ...(this.#addresses === undefined ? [] : ["--address", this.#addresses[host]]),
     );
-    const token = /im1\.[A-Za-z0-9_-]+/.exec(shown)?.[0] ?? "";
+    const token = /im1\.[A-Za-z0-9_-]+/.exec(output)?.[0] ?? "";
     const directory = this.#directoryFor(`agent-${host}`, UID.agent);
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
     const as = { uid: UID.agent, input: token };
@@ -130,15 +130,15 @@ export class Mesh {
 
   startServer(): ChildProcess {
     const state = this.#directoryFor("server", UID.server);
-    const words = ["server", "--state-dir", state, "--advertise", ADDRESS.c, ...this.#serverWords];
+    const args = ["server", "--state-dir", state, "--advertise", ADDRESS.c, ...this.#serverArgs];
     const as = { uid: UID.server, log: "server" };
-    this.#server = this.hosts.spawn("c", [...this.#meshctl, ...words], as);
+    this.#server = this.hosts.spawn("c", [...this.#meshctl, ...args], as);
     return this.#server;
   }
 
   startAgent(host: Member, env: As["env"] = {}): ChildProcess {
-    const words = ["--workers", "4", "--access-log", "on", ...this.#agentWords[host]];
-    const command = [...this.#meshctl, "agent", ...this.#filesOf(host), ...words];
+    const args = ["--workers", "4", "--access-log", "on", ...this.#agentArgs[host]];
+    const command = [...this.#meshctl, "agent", ...this.#filesOf(host), ...args];
     const all = { IRONMESH_POISON: "1", ...env };
     const as = { uid: UID.agent, capabilities: CAPABILITIES, env: all };
     const child = this.hosts.spawn(host, command, { ...as, log: `agent-${host}` });
@@ -169,11 +169,11 @@ export class Mesh {
   }
 
   /** `meshctl join` on another machine, c, with a token for that member. */
-  async joinInPlaceOf(of: Member) {
-    const shown = await this.meshctl("token", "create", "--host", of);
+  async joinAs(of: Member) {
+    const output = await this.meshctl("token", "create", "--host", of);
     const directory = this.#directoryFor("intruder", UID.agent);
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
-    return this.hosts.run("c", command, { uid: UID.agent, input: shown });
+    return this.hosts.run("c", command, { uid: UID.agent, input: output });
   }
 
   /** `meshctl status --agent` there. */
@@ -182,9 +182,9 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: UID.agent });
   }
 
-  kill(who: Member | "server"): Promise<void> {
-    const child = who === "server" ? this.#server : this.#agents.get(who);
-    if (child === undefined) throw new Error(`${who} was not started`);
+  kill(name: Member | "server"): Promise<void> {
+    const child = name === "server" ? this.#server : this.#agents.get(name);
+    if (child === undefined) throw new Error(`${name} was not started`);
     if (child.exitCode !== null || child.signalCode !== null) return Promise.resolve();
     const ended = new Promise<void>((resolve) => child.once("exit", () => resolve()));
     child.kill("SIGKILL");
@@ -200,25 +200,25 @@ export class Mesh {
         return seen?.redirect.isApplied === true && seen.version !== undefined && seen;
       });
     } catch (error) {
-      const told = this.log(`agent-${host}`).split("\n").slice(-12).join("\n");
-      throw new Error(`${error}: ${JSON.stringify(seen?.redirect)}\n${told}`);
+      const logTail = this.log(`agent-${host}`).split("\n").slice(-12).join("\n");
+      throw new Error(`${error}: ${JSON.stringify(seen?.redirect)}\n${logTail}`);
     }
   }
 
-  async meshctl(...words: readonly string[]): Promise<string> {
+  async meshctl(...args: readonly string[]): Promise<string> {
     const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
-    const { code, stdout, stderr } = await this.hosts.run("c", [...this.#meshctl, ...words], {
+    const { code, stdout, stderr } = await this.hosts.run("c", [...this.#meshctl, ...args], {
       uid: 0,
       env,
     });
-    if (code !== 0) throw new Error(`meshctl ${words.join(" ")}: ${stderr || stdout}`);
+    if (code !== 0) throw new Error(`meshctl ${args.join(" ")}: ${stderr || stdout}`);
     return stdout;
   }
 
   /** An operator's command that may fail, and may take minutes. */
-  operate(...words: readonly string[]) {
+  operate(...args: readonly string[]) {
     const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
-    return this.hosts.run("c", [...this.#meshctl, ...words], { uid: 0, env }, 240_000);
+    return this.hosts.run("c", [...this.#meshctl, ...args], { uid: 0, env }, 240_000);
   }
 
   /** The process on c that is the resolver of all hosts. */
@@ -234,8 +234,8 @@ export class Mesh {
   }
 
   /** On that host, as its root would, with the options its agent runs with. */
-  redirect(host: Member, verb: string, ...words: readonly string[]) {
-    const command = [...this.#meshctl, "redirect", verb, ...this.#filesOf(host), ...words];
+  redirect(host: Member, verb: string, ...args: readonly string[]) {
+    const command = [...this.#meshctl, "redirect", verb, ...this.#filesOf(host), ...args];
     return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
   }
 
@@ -252,16 +252,16 @@ export class Mesh {
   }
 
   /** `meshctl adopt` as that host's root. */
-  adopt(host: Member, ...words: readonly string[]) {
-    const command = [...this.#meshctl, "adopt", ...words];
-    if (words.includes("--observe"))
+  adopt(host: Member, ...args: readonly string[]) {
+    const command = [...this.#meshctl, "adopt", ...args];
+    if (args.includes("--observe"))
       command.push("--admin", this.#socketOf(host), "--state-dir", this.stateOf(`agent-${host}`));
     return this.hosts.run(host, command, { uid: 0 }, 60_000);
   }
 
   /** `meshctl explain` on that host, against its agent's admin socket. */
-  explainThere(host: Member, ...words: readonly string[]) {
-    const command = [...this.#meshctl, "explain", ...words, "--admin", this.#socketOf(host)];
+  explainThere(host: Member, ...args: readonly string[]) {
+    const command = [...this.#meshctl, "explain", ...args, "--admin", this.#socketOf(host)];
     return this.hosts.run(host, command, { uid: UID.agent });
   }
 
@@ -287,17 +287,15 @@ export class Mesh {
   }
 
   /** What a request from host a comes back with: its body and, on a line of its own, status code and time. */
-  async curl(
-    ...words: readonly string[]
-  ): Promise<{ body: string; code: string; seconds: number }> {
+  async curl(...args: readonly string[]): Promise<{ body: string; code: string; seconds: number }> {
     const out = ["-s", "-S", "-m", "20", "-w", "\n%{http_code} %{time_total}"];
-    const limitMs = words.includes("-m")
-      ? 20_000 + Number(words[words.indexOf("-m") + 1]) * 1_000
+    const limitMs = args.includes("-m")
+      ? 20_000 + Number(args[args.indexOf("-m") + 1]) * 1_000
       : 20_000;
-    const ran = await this.hosts.run("a", ["curl", ...out, ...words], { uid: UID.client }, limitMs);
+    const ran = await this.hosts.run("a", ["curl", ...out, ...args], { uid: UID.client }, limitMs);
     const at = ran.stdout.lastIndexOf("\n");
     const [code = "", seconds = ""] = ran.stdout.slice(at + 1).split(" ");
-    if (ran.code !== 0) throw new Error(`curl ${words.join(" ")}: ${ran.stderr}${ran.stdout}`);
+    if (ran.code !== 0) throw new Error(`curl ${args.join(" ")}: ${ran.stderr}${ran.stdout}`);
     return { body: ran.stdout.slice(0, at), code, seconds: Number(seconds) };
   }
 
@@ -327,13 +325,13 @@ export class Mesh {
 
   /** What the agent on a keeps as the client's own, as a hostile root there could read it. */
   clientKey(): { readonly certificates: readonly string[]; readonly keyPem: string } {
-    const held = `${this.stateOf("agent-a")}/identities/default@client.json`;
-    const { certificates, keyPem } = JSON.parse(readFileSync(held, "utf8"));
+    const path = `${this.stateOf("agent-a")}/identities/default@client.json`;
+    const { certificates, keyPem } = JSON.parse(readFileSync(path, "utf8"));
     return { certificates, keyPem };
   }
 
   async status(host: Member): Promise<AgentStatus | undefined> {
-    return this.#ask<AgentStatus>(host, ADMIN_PATHS.status);
+    return this.#getAdmin<AgentStatus>(host, ADMIN_PATHS.status);
   }
 
   async isReady(host: Member): Promise<boolean> {
@@ -342,7 +340,7 @@ export class Mesh {
   }
 
   async vipOf(service: string): Promise<{ vip4: string; vip6: string }> {
-    const snapshot = await this.#ask<Snapshot>("a", ADMIN_PATHS.snapshot);
+    const snapshot = await this.#getAdmin<Snapshot>("a", ADMIN_PATHS.snapshot);
     const found = snapshot?.services.find((one) => one.names.includes(service));
     if (found?.vip4 === undefined || found.vip6 === undefined)
       throw new Error(`agent a knows no service ${service}`);
@@ -389,7 +387,7 @@ export class Mesh {
   }
 
   /** Makes a data thread work for two seconds as if it had much to do; agents need `--test-faults`. */
-  async toil(host: Member, thread: number): Promise<void> {
+  async loadThread(host: Member, thread: number): Promise<void> {
     const path = `http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=toil`;
     const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
     if (!reply.ok) throw new Error(`toil on ${host}: ${await reply.text()}`);
@@ -426,7 +424,7 @@ export class Mesh {
     return this.stateOf(name);
   }
 
-  async #ask<T>(host: Member, path: string): Promise<T | undefined> {
+  async #getAdmin<T>(host: Member, path: string): Promise<T | undefined> {
     try {
       const reply = await fetch(`http://agent${path}`, { unix: this.#socketOf(host) });
       return reply.ok ? ((await reply.json()) as T) : undefined;

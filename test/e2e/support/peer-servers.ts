@@ -52,9 +52,9 @@ export class PeerMesh {
   }
   try(script: string, timeoutMs = 120_000): Promise<Ran> {
     const home = this.stateOf("client");
-    const words = ["bash", "-c", `cd ${home}; ${script}`];
+    const args = ["bash", "-c", `cd ${home}; ${script}`];
     const env = { ...this.programs.env, HOME: home };
-    return this.mesh.hosts.run("a", words, { uid: UID.client, env }, timeoutMs);
+    return this.mesh.hosts.run("a", args, { uid: UID.client, env }, timeoutMs);
   }
   /** Goes on until it ends by itself or with the lab; what it says is `mesh.log(log)`. */
   spawn(script: string, log: string) {
@@ -99,8 +99,8 @@ export class PeerMesh {
       `${log} listens`,
       async () => {
         if (child.exitCode !== null) throw new Error(`${log} ended: ${this.mesh.log(log)}`);
-        const asked = await hosts.run(host, ["ss", "-Hltn", `sport = :${port}`], { uid });
-        return asked.stdout.includes(`:${port}`);
+        const listeners = await hosts.run(host, ["ss", "-Hltn", `sport = :${port}`], { uid });
+        return listeners.stdout.includes(`:${port}`);
       },
       60_000,
     );
@@ -127,12 +127,15 @@ export class PeerMesh {
       ssl_key_file: `${at}/server.key`,
       fsync: "off",
     };
-    const said = Object.entries(settings).flatMap(([name, value]) => ["-c", `${name}=${value}`]);
+    const settingArgs = Object.entries(settings).flatMap(([name, value]) => [
+      "-c",
+      `${name}=${value}`,
+    ]);
     for (const host of ["b", "c"] as const)
       await this.#serve(
         host,
         uid,
-        ["postgres", "-D", `${at}/${host}`, ...said],
+        ["postgres", "-D", `${at}/${host}`, ...settingArgs],
         `postgres-${host}`,
         PEERS.postgres,
       );
@@ -140,7 +143,7 @@ export class PeerMesh {
 
   async #redis(): Promise<void> {
     const at = this.directory("redis", UID.redis);
-    const words = [
+    const args = [
       "--port",
       `${PEERS.redis}`,
       "--bind",
@@ -153,7 +156,7 @@ export class PeerMesh {
       at,
     ];
     for (const host of ["b", "c"] as const)
-      await this.#serve(host, UID.redis, ["redis-server", ...words], `redis-${host}`, PEERS.redis);
+      await this.#serve(host, UID.redis, ["redis-server", ...args], `redis-${host}`, PEERS.redis);
   }
 
   async #mariadb(): Promise<void> {
@@ -256,7 +259,7 @@ export const peerWorkload = (
   port: number,
   target: number,
   protocol: string,
-  unsaid = target,
+  undeclaredTarget = target,
 ): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -269,7 +272,7 @@ spec:
     - name: ${name}
       ports: [{ port: ${port}, targetPort: ${target}, protocol: ${protocol} }]
     - name: ${name}-unsaid
-      ports: [{ port: ${port === 3306 ? 3316 : port}, targetPort: ${unsaid} }]
+      ports: [{ port: ${port === 3306 ? 3316 : port}, targetPort: ${undeclaredTarget} }]
 ---`;
 
 const WORKLOADS = [
@@ -280,4 +283,4 @@ const WORKLOADS = [
 ].join("");
 
 /** A server on a host without an agent, which no resource knows. */
-export const STRANGER = ADDRESS.c;
+export const UNREGISTERED_HOST = ADDRESS.c;

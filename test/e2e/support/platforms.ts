@@ -87,10 +87,10 @@ export class ServerFiles {
 }
 
 /** Repeats `look` until its text contains `wanted`. A failure shows the last text. */
-export async function untilText(wanted: string, look: () => Promise<string>, withinMs = 20_000) {
+export async function untilText(wanted: string, poll: () => Promise<string>, withinMs = 20_000) {
   let last = "";
   const isThere = async (): Promise<boolean> => {
-    last = await look().catch(String);
+    last = await poll().catch(String);
     if (!last.includes(wanted)) await new Promise((resolve) => setTimeout(resolve, 200));
     return last.includes(wanted);
   };

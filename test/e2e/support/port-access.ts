@@ -7,15 +7,15 @@ import { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
 /** Ports of the app on b, by what is declared of them. `undeclared` stands for SSH: the mesh never touches it. */
-export const WALL_PORTS = {
+export const APP_PORTS = {
   http: 8201,
   tcp: 8202,
   detected: 8203,
   udp: 8204,
   undeclared: 8205,
 } as const;
-export type PortKind = keyof typeof WALL_PORTS;
-export const PORT_KINDS = Object.keys(WALL_PORTS) as readonly PortKind[];
+export type PortKind = keyof typeof APP_PORTS;
+export const PORT_KINDS = Object.keys(APP_PORTS) as readonly PortKind[];
 
 /** A container's network on b: a namespace behind a virtual cable, routed by b. */
 const BOX = { host: "10.80.0.1", address: "10.80.0.2", host6: "fd80::1", address6: "fd80::2" };
@@ -35,10 +35,10 @@ export interface Attempt {
   readonly port: PortKind;
   /** Address that is dialled. */
   readonly to: string;
-  readonly word: string;
+  readonly marker: string;
 }
 
-export class Wall {
+export class PortAccessLab {
   readonly mesh: Mesh;
   readonly #callers: Readonly<Record<Caller, Remote>>;
   readonly #app: Remote;
@@ -53,33 +53,33 @@ export class Wall {
     this.#box = boxOf(mesh);
   }
 
-  static async up(backend: "iptables" | "nft"): Promise<Wall> {
+  static async up(backend: "iptables" | "nft"): Promise<PortAccessLab> {
     const mesh = await Mesh.up([], ["--redirect", backend], ["--advertise", ADDRESS6.c]);
     try {
       const app = await mesh.remote("b", UID.datagrams);
-      await app.run(serve, WALL_PORTS);
-      await layCable(mesh);
+      await app.run(serve, APP_PORTS);
+      await addVethPair(mesh);
       const callers = {
         stranger: await mesh.remote("c", UID.outside),
         container: await mesh.hosts.remoteIn(boxOf(mesh), UID.outside),
-        neighbour: await mesh.remote("b", UID.stranger),
-        guest: await mesh.remote("a", UID.stranger),
+        neighbour: await mesh.remote("b", UID.unmanaged),
+        guest: await mesh.remote("a", UID.unmanaged),
         client: await mesh.remote("a", UID.client),
       };
-      const wall = new Wall(mesh, callers, app);
+      const lab = new PortAccessLab(mesh, callers, app);
       await mesh.apply(GUARDED);
-      wall.#vip = (await mesh.vipOf("vault.default.mesh")).vip4;
+      lab.#vip = (await mesh.vipOf("vault.default.mesh")).vip4;
       const first = {
         caller: "client",
         port: "http",
         to: ADDRESS6.b,
-        word: "word-client-http-0.",
+        marker: "word-client-http-0.",
       } as const;
       // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port may miss the redirect.
-      const isKnown = async () => (await wall.try(first)) || Bun.sleep(1_000).then(() => false);
+      const isKnown = async () => (await lab.try(first)) || Bun.sleep(1_000).then(() => false);
       await eventually("host a knows the other address of b", isKnown, 20_000);
-      await wall.heard();
-      return wall;
+      await lab.takeReceived();
+      return lab;
     } catch (cause) {
       await runOrThrow(["ip", "netns", "del", boxOf(mesh)]).catch(() => undefined);
       await mesh.down();
@@ -110,29 +110,29 @@ export class Wall {
   attemptsOf(caller: Caller, port: PortKind): readonly Attempt[] {
     return this.addressesFor(caller)
       .filter((to) => port !== "undeclared" || to !== this.#vip)
-      .map((to) => ({ caller, port, to, word: `word-${caller}-${port}-${++this.#last}.` }));
+      .map((to) => ({ caller, port, to, marker: `word-${caller}-${port}-${++this.#last}.` }));
   }
 
   /** Says the attempt's word; true if the app answered it. `isPromised`: an answer must come, however slow this machine is. */
-  async try({ caller, port, to, word }: Attempt, isPromised = false): Promise<boolean> {
-    const number = WALL_PORTS[port];
+  async try({ caller, port, to, marker }: Attempt, isPromised = false): Promise<boolean> {
+    const number = APP_PORTS[port];
     if (port === "udp") {
       // Clients send again what may have got lost, as while a host's rules are mended.
       for (let left = isPromised ? 5 : 1; left > 0; left--) {
-        const asked = [to, number, word, isPromised ? 1_000 : 400] as const;
-        if (await this.#callers[caller].run((kit, ...to) => kit.ask(...to), ...asked)) return true;
+        const job = [to, number, marker, isPromised ? 1_000 : 400] as const;
+        if (await this.#callers[caller].run((kit, ...to) => kit.ask(...to), ...job)) return true;
       }
       return false;
     }
-    const send = port === "http" || port === "detected" ? request(word) : word;
-    const asked = { host: to, port: number, send, until: `heard ${word}` };
-    const patient = { ...asked, withinMs: isPromised ? 10_000 : 1_500 };
+    const send = port === "http" || port === "detected" ? request(marker) : marker;
+    const job = { host: to, port: number, send, until: `heard ${marker}` };
+    const patient = { ...job, withinMs: isPromised ? 10_000 : 1_500 };
     const { how } = await this.#callers[caller].run((kit, o) => kit.converse(o), patient);
     return how === "enough";
   }
 
   /** Every word that has reached the app since it was asked last. */
-  heard(): Promise<readonly string[]> {
+  takeReceived(): Promise<readonly string[]> {
     return this.#app.run((kit) => kit.texts.splice(0));
   }
 
@@ -144,10 +144,10 @@ export class Wall {
 
 const boxOf = (mesh: Mesh): string => `${mesh.hosts.namespaceOf("b")}-box`;
 
-const request = (word: string): string =>
-  `GET /${word} HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
+const request = (marker: string): string =>
+  `GET /${marker} HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
 
-async function layCable(mesh: Mesh): Promise<void> {
+async function addVethPair(mesh: Mesh): Promise<void> {
   const [b, box] = [mesh.hosts.namespaceOf("b"), boxOf(mesh)];
   const script = `
     ip netns add ${box}
@@ -177,11 +177,11 @@ function serve(
       socket.on("error", () => {});
       socket.on("data", (bytes) => {
         text += bytes.toString("latin1");
-        const word = /word-[a-z]+-[a-z]+-\d+\./.exec(text)?.[0];
-        if (word === undefined) return;
-        kit.texts.push(word);
+        const marker = /word-[a-z]+-[a-z]+-\d+\./.exec(text)?.[0];
+        if (marker === undefined) return;
+        kit.texts.push(marker);
         text = "";
-        const body = `heard ${word}`;
+        const body = `heard ${marker}`;
         if (kind === "http" || kind === "detected")
           socket.end(`HTTP/1.1 200 OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
         else socket.end(body);
@@ -203,10 +203,10 @@ spec:
   services:
     - name: vault
       ports:
-        - { port: ${WALL_PORTS.http}, protocol: HTTP }
-        - { port: ${WALL_PORTS.tcp}, protocol: TCP }
-        - { port: ${WALL_PORTS.detected} }
-        - { port: ${WALL_PORTS.udp}, protocol: UDP }
+        - { port: ${APP_PORTS.http}, protocol: HTTP }
+        - { port: ${APP_PORTS.tcp}, protocol: TCP }
+        - { port: ${APP_PORTS.detected} }
+        - { port: ${APP_PORTS.udp}, protocol: UDP }
 ---
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
@@ -232,6 +232,6 @@ metadata: { name: extra, labels: { app: extra } }
 spec:
   hosts: [b]
   serviceAccount: backend
-  process: { uid: ${UID.stranger} }
-  services: [{ name: extra, ports: [{ port: ${WALL_PORTS.undeclared + 100}, protocol: TCP }] }]
+  process: { uid: ${UID.unmanaged} }
+  services: [{ name: extra, ports: [{ port: ${APP_PORTS.undeclared + 100}, protocol: TCP }] }]
 `;

@@ -16,19 +16,19 @@ export const PEERS = {
   grpc: 50_051,
   chat: 8_100,
   /** An outside authority, in its two forms; on host a. */
-  authorityHttp: 8_200,
-  authorityGrpc: 8_201,
+  extAuthzHttp: 8_200,
+  extAuthzGrpc: 8_201,
 } as const;
 /** Declared, and nobody listens there. */
-export const NOBODY = 8090;
+export const CLOSED_PORT = 8090;
 /** On host c, without an agent: answers, answers 500, and nobody. */
-export const OUTSIDE = { fine: 7001, failing: 7002, nobody: 7003 } as const;
+export const OUTSIDE = { fine: 7001, failing: 7002, closed: 7003 } as const;
 export const UID = {
   agent: 62_400,
   backend: 62_401,
   client: 62_402,
   /** A process of no workload. */
-  stranger: 62_403,
+  unmanaged: 62_403,
   outside: 62_404,
   /** Serves datagrams on b. */
   datagrams: 62_405,
@@ -43,7 +43,7 @@ export const UID = {
   sshd: 62_414,
   grpc: 62_415,
   chat: 62_416,
-  authority: 62_417,
+  extAuthz: 62_417,
   /** Two versions of one app, on b. */
   versionOne: 62_418,
   versionTwo: 62_419,

@@ -1,6 +1,6 @@
 // What the mesh of these tests is told.
 import { ADDRESS } from "../../support/hosts/hosts.ts";
-import { BACKEND, NOBODY, OUTSIDE, UID } from "./ports.ts";
+import { BACKEND, CLOSED_PORT, OUTSIDE, UID } from "./ports.ts";
 
 const outside = (name: string, ports: readonly number[]): string => `
 apiVersion: networking.istio.io/v1
@@ -37,7 +37,7 @@ spec:
       ports:
         - { port: 80, targetPort: ${BACKEND.http}, protocol: HTTP }
         - { port: 81, targetPort: ${BACKEND.http} } # undeclared: the first bytes decide
-        - { port: 82, targetPort: ${NOBODY}, protocol: HTTP }
+        - { port: 82, targetPort: ${CLOSED_PORT}, protocol: HTTP }
     - name: limited
       ports: [{ port: 80, targetPort: ${BACKEND.http}, protocol: HTTP }]
     - name: raw
@@ -77,7 +77,7 @@ spec:
     connectionPool:
       tcp: { maxConnections: 2 }
       http: { http1MaxPendingRequests: 3 }
----${outside("retried", [OUTSIDE.nobody, OUTSIDE.fine])}${outside("once", [OUTSIDE.nobody])}${outside("shaky", [OUTSIDE.fine, OUTSIDE.failing])}
+---${outside("retried", [OUTSIDE.closed, OUTSIDE.fine])}${outside("once", [OUTSIDE.closed])}${outside("shaky", [OUTSIDE.fine, OUTSIDE.failing])}
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: shaky }

@@ -14,7 +14,7 @@ import {
 } from "node:fs";
 import { resolve } from "node:path";
 import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { PublicPlace } from "../../support/base/public-dir.ts";
+import { PublicDir } from "../../support/base/public-dir.ts";
 import {
   type As,
   enter,
@@ -42,11 +42,11 @@ const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 
 export class Sites {
   readonly #name = `${PREFIX}${process.pid}-9`;
-  readonly #place = new PublicPlace(this.#name);
+  readonly #files = new PublicDir(this.#name);
   readonly #children: ChildProcess[] = [];
   readonly #meshctl: readonly string[] = existsSync(EXECUTABLE)
-    ? [this.#place.copy(EXECUTABLE, "meshctl")]
-    : [this.#place.runtime, resolve("cli/main.ts")];
+    ? [this.#files.copy(EXECUTABLE, "meshctl")]
+    : [this.#files.runtime, resolve("cli/main.ts")];
 
   /** `accounts`: that each host may hold. */
   static async up(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<Sites> {
@@ -65,8 +65,8 @@ export class Sites {
 
   async #start(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<void> {
     const state = this.#directoryFor("server", UID.server);
-    const words = ["server", "--state-dir", state, "--advertise", SERVER];
-    this.spawn("r", [...this.#meshctl, ...words], { uid: UID.server, log: "server" });
+    const args = ["server", "--state-dir", state, "--advertise", SERVER];
+    this.spawn("r", [...this.#meshctl, ...args], { uid: UID.server, log: "server" });
     await eventually("the config server", () => /^config server /m.test(this.log("server")));
     const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
@@ -80,21 +80,21 @@ export class Sites {
   }
 
   async #join(host: SiteHost, account: string): Promise<void> {
-    const asked = ["token", "create", "--host", host, "--service-account", account];
-    const token = /im1\.[A-Za-z0-9_-]+/.exec(await this.meshctl(...asked))?.[0] ?? "";
+    const createArgs = ["token", "create", "--host", host, "--service-account", account];
+    const token = /im1\.[A-Za-z0-9_-]+/.exec(await this.meshctl(...createArgs))?.[0] ?? "";
     const directory = this.#directoryFor(host, UID.agent);
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
     const { code, stderr } = await this.run(host, command, { uid: UID.agent, input: token });
     if (code !== 0) throw new Error(`host ${host} does not join: ${stderr}`);
     const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
-    const words = ["agent", ...files, "--workers", "1", "--access-log", "on"];
+    const args = ["agent", ...files, "--workers", "1", "--access-log", "on"];
     const as = { uid: UID.agent, capabilities: CAPABILITIES, log: host };
-    this.spawn(host, [...this.#meshctl, ...words], as);
+    this.spawn(host, [...this.#meshctl, ...args], as);
   }
 
-  #agent(host: SiteHost, ...words: readonly string[]): Promise<Finished> {
-    const socket = `${this.#place.directory}/${host}/admin.sock`;
-    return this.run(host, [...this.#meshctl, ...words, "--admin", socket], { uid: UID.agent });
+  #agent(host: SiteHost, ...args: readonly string[]): Promise<Finished> {
+    const socket = `${this.#files.directory}/${host}/admin.sock`;
+    return this.run(host, [...this.#meshctl, ...args, "--admin", socket], { uid: UID.agent });
   }
 
   /** Returns the process that was replaced. */
@@ -115,7 +115,7 @@ export class Sites {
   }
 
   get directory(): string {
-    return this.#place.directory;
+    return this.#files.directory;
   }
 
   /** As `meshctl config endpoints` shows them there. */
@@ -126,16 +126,16 @@ export class Sites {
     return (await this.#agent(host, "members")).stdout;
   }
 
-  async meshctl(...words: readonly string[]): Promise<string> {
-    const env = { IRONMESH_CONFIG: `${this.#place.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
-    const ran = await this.run("r", [...this.#meshctl, ...words], { uid: 0, env });
-    if (ran.code !== 0) throw new Error(`meshctl ${words.join(" ")}: ${ran.stderr || ran.stdout}`);
+  async meshctl(...args: readonly string[]): Promise<string> {
+    const env = { IRONMESH_CONFIG: `${this.#files.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
+    const ran = await this.run("r", [...this.#meshctl, ...args], { uid: 0, env });
+    if (ran.code !== 0) throw new Error(`meshctl ${args.join(" ")}: ${ran.stderr || ran.stdout}`);
     return ran.stdout;
   }
 
   /** Returns when every connected agent runs it. */
   async apply(yaml: string): Promise<void> {
-    const file = `${this.#place.directory}/resources.yaml`;
+    const file = `${this.#files.directory}/resources.yaml`;
     writeFileSync(file, yaml);
     await this.meshctl("apply", "-f", file, "--wait");
   }
@@ -151,7 +151,7 @@ export class Sites {
   }
 
   spawn(host: SiteHost | "r", command: readonly string[], as: As & { readonly log: string }): void {
-    const log = openSync(`${this.#place.directory}/${as.log}.log`, "a");
+    const log = openSync(`${this.#files.directory}/${as.log}.log`, "a");
     const [file = "", ...args] = [...enter(this.#namespaceOf(host), as), ...command];
     const env = { ...process.env, ...as.env };
     this.#children.push(spawn(file, args, { env, cwd: "/", stdio: ["ignore", log, log] }));
@@ -159,7 +159,7 @@ export class Sites {
   }
 
   log(name: string): string {
-    const path = `${this.#place.directory}/${name}.log`;
+    const path = `${this.#files.directory}/${name}.log`;
     return existsSync(path) ? readFileSync(path, "utf8") : "";
   }
 
@@ -172,7 +172,7 @@ export class Sites {
   async down(): Promise<void> {
     for (const child of this.#children) child.kill("SIGKILL");
     for (const host of ["r", ...SITE_HOSTS] as const) removeNamespace(this.#namespaceOf(host));
-    this.#place.remove();
+    this.#files.remove();
   }
 
   #namespaceOf(host: SiteHost | "r"): string {
@@ -180,7 +180,7 @@ export class Sites {
   }
 
   #directoryFor(name: string, uid: number): string {
-    const directory = `${this.#place.directory}/${name}`;
+    const directory = `${this.#files.directory}/${name}`;
     mkdirSync(directory, { recursive: true, mode: 0o700 });
     chownSync(directory, uid, uid);
     return directory;

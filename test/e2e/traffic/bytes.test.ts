@@ -38,7 +38,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
     }
     return { a: peak.a - before.a, b: peak.b - before.b };
   }
-  const told = (what: string, growth: { a: number; b: number }): void =>
+  const logGrowth = (what: string, growth: { a: number; b: number }): void =>
     console.log(
       `${what} of ${LARGE_BYTES / 1e6} MB: RSS grew by ${(growth.a / 1e6).toFixed(1)} MB (sender's agent), ${(growth.b / 1e6).toFixed(1)} MB (app's agent)`,
     );
@@ -52,7 +52,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
       );
       expect([body.trim(), code]).toEqual([`${LARGE_BYTES}`, "200"]);
     });
-    told("download", down);
+    logGrowth("download", down);
     const up = await growthDuring(async () => {
       const send = `head -c ${LARGE_BYTES} /dev/zero | curl -sS -m 300 -T - http://web/count`;
       const { stdout } = await mesh.hosts.run(
@@ -64,7 +64,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
       expect(stdout).toBe(`${LARGE_BYTES}
 `);
     });
-    told("upload", up);
+    logGrowth("upload", up);
     for (const growth of [down, up]) {
       expect(growth.a).toBeLessThan(GROWTH_BYTES_MAX);
       expect(growth.b).toBeLessThan(GROWTH_BYTES_MAX);

@@ -60,12 +60,14 @@ async function startApp(...at: readonly string[]): Promise<void> {
   const program = await mesh.hosts.nodeProgram(
     new URL("../programs/listening-app.ts", import.meta.url).pathname,
   );
-  const told = mesh.log("shop").length;
+  const logOffset = mesh.log("shop").length;
   app = mesh.hosts.spawn("b", ["node", program, `${PORT}`, ...at], {
     uid: UID.datagrams,
     log: "shop",
   });
-  await eventually("the app listens", () => mesh.log("shop").slice(told).includes("listening"));
+  await eventually("the app listens", () =>
+    mesh.log("shop").slice(logOffset).includes("listening"),
+  );
 }
 
 async function stopApp(): Promise<void> {
@@ -81,12 +83,12 @@ async function dial(host: HostName, to: string, port: number): Promise<[string, 
   const { stdout, stderr } = await mesh.hosts.run(host, ["bash", "-c", script], {
     uid: UID.outside,
   });
-  const said = /Connection refused|No route to host|reset/.exec(stderr)?.[0] ?? stderr;
-  return [stdout.trim() || said, Math.round(performance.now() - startMs)];
+  const outcome = /Connection refused|No route to host|reset/.exec(stderr)?.[0] ?? stderr;
+  return [stdout.trim() || outcome, Math.round(performance.now() - startMs)];
 }
 const dialAll = async (): Promise<string[]> =>
-  (await Promise.all(CALLERS.map((call) => dial(...call)))).map(([said]) => said);
-const all = (said: string): string[] => CALLERS.map(() => said);
+  (await Promise.all(CALLERS.map((call) => dial(...call)))).map(([outcome]) => outcome);
+const all = (outcome: string): string[] => CALLERS.map(() => outcome);
 
 describe.skipIf(!can)("connect()", () => {
   test("fails at once while nobody listens, and works as soon as somebody does", async () => {
@@ -116,14 +118,14 @@ describe.skipIf(!can)("connect()", () => {
       const socket = require("node:dgram").createSocket("udp6");
       socket.on("message", (_, { port, address }) => socket.send("hello", port, address)).bind(${OF_ROOT});`;
     mesh.hosts.spawn("b", ["node", "-e", program], { uid: 0, log: "of-root" });
-    const isAnswered = async (host: HostName, to: string): Promise<boolean> => {
+    const isReachable = async (host: HostName, to: string): Promise<boolean> => {
       const script = `exec 3<>/dev/udp/${to}/${OF_ROOT}; echo >&3; timeout 1 head -c 5 <&3`;
-      const asked = mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside });
-      return (await dial(host, to, OF_ROOT))[0] === "hello" && (await asked).stdout === "hello";
+      const udpReply = mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside });
+      return (await dial(host, to, OF_ROOT))[0] === "hello" && (await udpReply).stdout === "hello";
     };
     for (const host of ["b", "a", "c"] as const)
       for (const to of [ADDRESS.b, ADDRESS6.b])
-        await eventually(`${host} reaches ${to}`, () => isAnswered(host, to), 3_000);
+        await eventually(`${host} reaches ${to}`, () => isReachable(host, to), 3_000);
   });
   test("is served though its first packet got lost before the port was declared", async () => {
     const rootOfB = (script: string) => mesh.hosts.run("b", ["sh", "-c", script], { uid: 0 });
@@ -140,18 +142,18 @@ describe.skipIf(!can)("connect()", () => {
     const late = `\n    - { name: late, ports: [{ port: ${LATE}, protocol: TCP }] }\n---`;
     await mesh.apply(SERVICE.replace("\n---", late));
     expect((await rootOfB("nft delete table inet lossy")).code).toBe(0);
-    expect((await calls).map(([said]) => said)).toEqual(["hello", "hello"]);
+    expect((await calls).map(([outcome]) => outcome)).toEqual(["hello", "hello"]);
   });
   test("fails as the network says when the server's host is away", async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
     await mesh.hosts.run("b", ["ip", "link", "set", "eth0", "down"], asRoot);
     await mesh.hosts.run("a", ["ip", "neigh", "flush", "all"], asRoot);
-    const far = [
+    const targets = [
       [ADDRESS.b, 22], // which no mesh touches
       [ADDRESS.b, PORT],
       ["shop", 80],
     ] as const;
-    const heard = await Promise.all(far.map(([to, port]) => dial("a", to, port)));
-    expect(heard.map(([said]) => said)).toEqual(far.map(() => "No route to host"));
+    const results = await Promise.all(targets.map(([to, port]) => dial("a", to, port)));
+    expect(results.map(([outcome]) => outcome)).toEqual(targets.map(() => "No route to host"));
   });
 });

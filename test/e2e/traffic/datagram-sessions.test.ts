@@ -23,7 +23,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       server = await on.mesh.remote("b", UID.chat);
       await server.run((kit, port) => kit.serveSessions(port), PORT);
       await on.mesh.apply(SESSIONS);
-      await on.untilAnswered(on.client, { host: ADDRESS.b, port: PORT });
+      await on.untilEchoed(on.client, { host: ADDRESS.b, port: PORT });
     });
     afterAll(() => on?.down());
 
@@ -41,8 +41,8 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
             expect([kind, host, await on.send(caller, { ...options, sizes: [size] })]).toEqual([
               ...[kind, host, [size]],
             ]);
-          const heard = await server.run((kit) => [...kit.counts]);
-          expect([kind, host, heard]).toEqual([
+          const counts = await server.run((kit) => [...kit.counts]);
+          expect([kind, host, counts]).toEqual([
             ...[kind, host],
             [
               ["listener", 1],
@@ -59,14 +59,14 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       for (const [kind, from, uid] of [
         ["outsider", "c", UID.outside],
         ["member", "a", UID.client],
-        ["neighbour", "b", UID.stranger],
+        ["neighbour", "b", UID.unmanaged],
       ] as const) {
         const serve = `sleep 60 | exec openssl s_server -listen -nocert -port ${DTLS} ${key}`;
         const log = `dtls-${kind}`;
         const dtls = hosts.spawn("b", ["sh", "-c", serve], { uid: UID.chat, log });
-        const say = `(echo I am ${kind}; sleep 0.5) | timeout 1.5 openssl s_client -connect ${ADDRESS.b}:${DTLS} ${key}`;
+        const clientScript = `(echo I am ${kind}; sleep 0.5) | timeout 1.5 openssl s_client -connect ${ADDRESS.b}:${DTLS} ${key}`;
         await eventually(`the ${kind} is heard`, async () => {
-          await hosts.run(from, ["sh", "-c", say], { uid });
+          await hosts.run(from, ["sh", "-c", clientScript], { uid });
           return on.mesh.log(log).includes(`I am ${kind}`);
         });
         dtls.kill();
@@ -75,11 +75,11 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
 
     test("loses a caller whom a policy refuses from now on", async () => {
       const socket = `session ${ADDRESS.b}`;
-      const ask = (caller: Remote) =>
+      const send = (caller: Remote) =>
         on.send(caller, { host: ADDRESS.b, port: PORT, socket, sizes: [9], withinMs: 500 });
       await on.mesh.apply(CLIENT_ONLY);
-      while ((await ask(on.outside)).length > 0) await Bun.sleep(50);
-      expect(await ask(on.client)).toEqual([9]);
+      while ((await send(on.outside)).length > 0) await Bun.sleep(50);
+      expect(await send(on.client)).toEqual([9]);
     });
   },
 );

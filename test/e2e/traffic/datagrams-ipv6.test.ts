@@ -14,7 +14,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     let on: DatagramMesh;
     beforeAll(async () => {
       on = await DatagramMesh.up(backend, ADDRESS6);
-      await on.untilAnswered(on.client);
+      await on.untilEchoed(on.client);
     });
     afterAll(() => on?.down());
 
@@ -25,8 +25,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         [on.logs.vip6, 514],
         [ADDRESS6.b, DATAGRAMS.echo],
       ] as const) {
-        const answers = await on.ask(on.client, { host, port, sizes });
-        expect([host, answers.toSorted((x, y) => Number(x) - Number(y))]).toEqual([host, sizes]);
+        const replies = await on.sendToLogs(on.client, { host, port, sizes });
+        expect([host, replies.toSorted((x, y) => Number(x) - Number(y))]).toEqual([host, sizes]);
       }
     });
 
@@ -35,9 +35,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       const wire = await on.wireDuring(
         async () => {
           for (const host of [on.logs.vip4, on.logs.vip6])
-            expect(await on.ask(on.client, { host, sizes: [300] })).toEqual([300]);
+            expect(await on.sendToLogs(on.client, { host, sizes: [300] })).toEqual([300]);
         },
-        (seen) => (seen.match(ANSWER) ?? []).length >= 2,
+        (seen) => (seen.match(REPLY_LINE) ?? []).length >= 2,
       );
       expect(wire).toMatch(/fd79:1::1\.\d+ > fd79:1::2\.15008: UDP, length 328/);
       expect(wire).not.toContain("10.79.1.2.15008");
@@ -56,16 +56,16 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       await on.mesh.apply(CLIENT_ONLY);
       await eventually("the stranger is refused", async () => {
         const host = on.logs.vip6;
-        return (await on.ask(on.stranger, { host, withinMs: 300 })).length === 0;
+        return (await on.sendToLogs(on.stranger, { host, withinMs: 300 })).length === 0;
       });
       await on.forgetSeen();
-      expect(await on.ask(on.stranger, { host: on.logs.vip6, withinMs: 500 })).toEqual([]);
+      expect(await on.sendToLogs(on.stranger, { host: on.logs.vip6, withinMs: 500 })).toEqual([]);
       expect(await on.seenByApp()).toEqual([]);
-      expect(await on.ask(on.client, { host: on.logs.vip6 })).toEqual([64]);
+      expect(await on.sendToLogs(on.client, { host: on.logs.vip6 })).toEqual([64]);
     });
   });
 
-const ANSWER = /fd79:1::2\.15008 > fd79:1::1\.\d+: UDP, length 328/g;
+const REPLY_LINE = /fd79:1::2\.15008 > fd79:1::1\.\d+: UDP, length 328/g;
 
 const CLIENT_ONLY = `
 apiVersion: security.istio.io/v1

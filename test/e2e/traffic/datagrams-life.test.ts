@@ -16,7 +16,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     const pids: number[] = [];
     beforeAll(async () => {
       on = await DatagramMesh.up(backend);
-      await on.untilAnswered(on.client);
+      await on.untilEchoed(on.client);
     });
     afterAll(async () => {
       for (const pid of pids) if (isRunning(pid)) process.kill(pid, "SIGKILL");
@@ -24,19 +24,21 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
 
     describe("the death of an agent", () => {
-      for (const who of ["b", "a"] as const)
-        test(`on ${who === "b" ? "the called" : "the calling"} host loses datagrams until it is back, shows nobody any, and the same socket goes on`, async () => {
-          expect(await on.ask(on.client, { socket: "survivor" })).toEqual([64]);
-          await on.mesh.kill(who);
+      for (const host of ["b", "a"] as const)
+        test(`on ${host === "b" ? "the called" : "the calling"} host loses datagrams until it is back, shows nobody any, and the same socket goes on`, async () => {
+          expect(await on.sendToLogs(on.client, { socket: "survivor" })).toEqual([64]);
+          await on.mesh.kill(host);
           await on.forgetSeen();
-          expect(await on.ask(on.client, { socket: "survivor", withinMs: 500 })).toEqual([]);
+          expect(await on.sendToLogs(on.client, { socket: "survivor", withinMs: 500 })).toEqual([]);
           expect(await on.seenByApp()).toEqual([]);
-          on.mesh.startAgent(who);
-          await on.mesh.untilServing(who);
+          on.mesh.startAgent(host);
+          await on.mesh.untilServing(host);
           await eventually(
             "an answer again",
             async () => {
-              return (await on.ask(on.client, { socket: "survivor", withinMs: 300 })).length === 1;
+              return (
+                (await on.sendToLogs(on.client, { socket: "survivor", withinMs: 300 })).length === 1
+              );
             },
             20_000,
           );
@@ -47,14 +49,14 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       for (const host of ["a", "b"] as const)
         test(`of the ${host === "b" ? "called" : "calling"} host's agent: a socket in use goes on, and loses nothing`, async () => {
           const socket = `upgraded ${host}`;
-          expect(await on.ask(on.client, { socket })).toEqual([64]);
+          expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
           const sizes = Array.from({ length: 600 }, (_, i) => i + 1);
-          const heard = on.ask(on.client, { socket, sizes, gapMs: 10, withinMs: 45_000 });
+          const pending = on.sendToLogs(on.client, { socket, sizes, gapMs: 10, withinMs: 45_000 });
           const { code, stderr } = await on.mesh.upgrade(host);
           expect(`${code} ${stderr}`).toBe("0 ");
           pids.push((await on.mesh.untilServing(host)).pid);
-          const answers = await heard;
-          expect(answers.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+          const replies = await pending;
+          expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
         });
     });
 
@@ -62,20 +64,21 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       await on.mesh.meshctl("grant", "add", "a", "default/edge");
       await on.mesh.apply(GATEWAY);
       const at = { host: ADDRESS.a, port: 5353, socket: "through the gateway" };
-      await on.untilAnswered(on.outside, at);
+      await on.untilEchoed(on.outside, at);
       const sizes = Array.from({ length: 600 }, (_, i) => i + 1);
-      const heard = on.ask(on.outside, { ...at, sizes, gapMs: 10, withinMs: 45_000 });
+      const pending = on.sendToLogs(on.outside, { ...at, sizes, gapMs: 10, withinMs: 45_000 });
       const { code, stderr } = await on.mesh.upgrade("a");
       expect(`${code} ${stderr}`).toBe("0 ");
       pids.push((await on.mesh.untilServing("a")).pid);
-      const answers = await heard;
-      expect(answers.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+      const replies = await pending;
+      expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
     });
 
     describe("the end", () => {
       test("of a declaration ends its flows, each with one line at both ends, and leaves no rule behind", async () => {
         const socket = "logged";
-        for (let i = 0; i < 7; i++) expect(await on.ask(on.client, { socket })).toEqual([64]);
+        for (let i = 0; i < 7; i++)
+          expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
         await on.mesh.meshctl("delete", "workload", "logs");
         for (const [host, cluster] of [
           ["a", /logs\.default\.mesh/],
@@ -86,8 +89,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           expect(line.downstream_peer_identity).toMatch(/\/sa\/client$/);
         }
         expect((await on.mesh.redirect("a", "remove")).code).toBe(0);
-        const look = ["sh", "-c", "ip rule; ip -6 rule; nft list ruleset"];
-        const left = await on.mesh.hosts.run("a", look, { uid: 0 });
+        const listRules = ["sh", "-c", "ip rule; ip -6 rule; nft list ruleset"];
+        const left = await on.mesh.hosts.run("a", listRules, { uid: 0 });
         expect(left.stdout).not.toMatch(/554d|tproxy|ironmesh/i);
       });
     });

@@ -14,7 +14,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     let on: DatagramMesh;
     beforeAll(async () => {
       on = await DatagramMesh.up(backend);
-      await on.untilAnswered(on.client);
+      await on.untilEchoed(on.client);
     });
     afterAll(() => on?.down());
 
@@ -26,8 +26,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           [on.logs.vip6, 514],
           [ADDRESS.b, DATAGRAMS.echo],
         ] as const) {
-          const answers = await on.ask(on.client, { host, port, sizes });
-          expect([host, answers.toSorted((x, y) => Number(x) - Number(y))]).toEqual([host, sizes]);
+          const replies = await on.sendToLogs(on.client, { host, port, sizes });
+          expect([host, replies.toSorted((x, y) => Number(x) - Number(y))]).toEqual([host, sizes]);
         }
       });
 
@@ -35,19 +35,19 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         await on.forgetSeen();
         for (const socket of ["one", "two"])
           for (let i = 0; i < 5; i++)
-            expect(await on.ask(on.client, { socket, sizes: [10 + i] })).toEqual([10 + i]);
+            expect(await on.sendToLogs(on.client, { socket, sizes: [10 + i] })).toEqual([10 + i]);
         const seen = await on.seenByApp();
         expect(seen.map(([, count]) => count)).toEqual([5, 5]);
       });
 
       test("of a caller on the same host, by loopback too, take the same way", async () => {
-        expect(await on.ask(on.neighbour)).toEqual([64]);
-        const answers = await on.send(on.neighbour, {
+        expect(await on.sendToLogs(on.neighbour)).toEqual([64]);
+        const replies = await on.send(on.neighbour, {
           host: "127.0.0.1",
           port: DATAGRAMS.echo,
           sizes: [33],
         });
-        expect(answers).toEqual([33]);
+        expect(replies).toEqual([33]);
         expect(
           await on.mesh.metric(
             "b",
@@ -69,11 +69,11 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
       test("leave the TCP port of the same number to connections", async () => {
         for (const host of [on.names.vip4, ADDRESS.b]) {
-          const heard = await on.client.run(
+          const result = await on.client.run(
             (kit, to) => kit.converse({ host: to, port: 53, send: "", withinMs: 5_000 }),
             host,
           );
-          expect(heard.text).toBe("by TCP");
+          expect(result.text).toBe("by TCP");
         }
       });
 
@@ -93,7 +93,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
               'connection_security_policy="mutual_tls"',
             );
           const before = await count("ironmesh_udp_received_datagrams_total");
-          expect(await on.ask(on.client, { sizes: [100, 100, 100] })).toHaveLength(3);
+          expect(await on.sendToLogs(on.client, { sizes: [100, 100, 100] })).toHaveLength(3);
           const grown = async (): Promise<boolean> =>
             (await count("ironmesh_udp_received_datagrams_total")) === before + 3;
           expect(await eventually(`three datagrams counted on ${host}`, grown)).toBe(true);
@@ -109,7 +109,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       test("dig asks a DNS server for many names, over IPv4 and IPv6", async () => {
         for (const family of ["-4", "-6"]) {
           const names = Array.from({ length: 20 }, (_, i) => `n${i}.example.org`);
-          const asked = await run(
+          const dig = await run(
             "dig",
             family,
             "@names.default.mesh",
@@ -117,7 +117,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
             "+tries=1",
             ...names,
           );
-          expect([asked.code, asked.stdout.trim().split("\n")]).toEqual([
+          expect([dig.code, dig.stdout.trim().split("\n")]).toEqual([
             0,
             names.map(() => "192.0.2.77"),
           ]);
@@ -126,9 +126,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
       test("logger writes to a syslog server", async () => {
         await on.forgetSeen();
-        const words = ["--server", "logs", "--udp", "--port", "514", "--tag", "shop"];
+        const args = ["--server", "logs", "--udp", "--port", "514", "--tag", "shop"];
         for (const text of ["first line", "second line"])
-          expect((await run("logger", ...words, text)).code).toBe(0);
+          expect((await run("logger", ...args, text)).code).toBe(0);
         const texts = await eventually("both lines", async () => {
           const seen = await on.textsSeenByApp();
           return seen.length >= 2 && seen;
@@ -158,7 +158,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           ((size * 7 + 1) & 255).toString(16).padStart(2, "0").repeat(16);
         const wire = await on.wireDuring(
           async () => {
-            expect(await on.ask(on.client, { sizes: [300] })).toEqual([300]);
+            expect(await on.sendToLogs(on.client, { sizes: [300] })).toEqual([300]);
             const open = { host: ADDRESS.b, port: DATAGRAMS.undeclared, sizes: [301] };
             expect(await on.send(on.client, open)).toEqual([301]);
           },
@@ -170,10 +170,10 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
 
       test("once more sent, or altered, is dropped by either end, and the session goes on", async () => {
-        await on.ask(on.client);
+        await on.sendToLogs(on.client);
         const wire = await on.wireDuring(
           async () => {
-            expect(await on.ask(on.client, { sizes: [200] })).toEqual([200]);
+            expect(await on.sendToLogs(on.client, { sizes: [200] })).toEqual([200]);
           },
           (seen) => SEALED.test(seen),
         );
@@ -196,7 +196,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           );
         }
         expect(await on.seenByApp()).toEqual([]);
-        expect(await on.ask(on.client)).toEqual([64]);
+        expect(await on.sendToLogs(on.client)).toEqual([64]);
       });
     });
 
@@ -204,13 +204,13 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       test("a policy of the called workload decides by the caller's identity, and each refusal has an id that is explained", async () => {
         await on.mesh.apply(CLIENT_ONLY);
         await eventually("the stranger is refused", async () => {
-          return (await on.ask(on.stranger, { withinMs: 300 })).length === 0;
+          return (await on.sendToLogs(on.stranger, { withinMs: 300 })).length === 0;
         });
-        expect(await on.ask(on.client)).toEqual([64]);
+        expect(await on.sendToLogs(on.client)).toEqual([64]);
         await on.forgetSeen();
         const before = await on.dropped("b", "denied");
         expect(
-          await on.ask(on.stranger, { socket: "refused", sizes: [1, 2, 3], withinMs: 500 }),
+          await on.sendToLogs(on.stranger, { socket: "refused", sizes: [1, 2, 3], withinMs: 500 }),
         ).toEqual([]);
         expect((await on.dropped("b", "denied")) - before).toBe(3);
         expect(await on.seenByApp()).toEqual([]);
@@ -225,7 +225,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         // A flow that goes on is judged anew, without another socket.
         await on.mesh.meshctl("delete", "authorizationpolicy", "client-only");
         await eventually("the stranger is heard", async () => {
-          return (await on.ask(on.stranger, { socket: "refused", withinMs: 300 })).length === 1;
+          return (
+            (await on.sendToLogs(on.stranger, { socket: "refused", withinMs: 300 })).length === 1
+          );
         });
       });
 
@@ -234,9 +236,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const sizes = Array.from({ length: 20 }, (_, i) => 100 + i);
         let dropped = await on.dropped("b", "rate_limited");
         for (const caller of [on.client, on.stranger]) {
-          const answers = await on.ask(caller, { socket: "hasty", sizes, withinMs: 1_000 });
-          expect(answers.length).toBeWithin(5, 9); // one more comes every 12 s
-          dropped += sizes.length - answers.length;
+          const replies = await on.sendToLogs(caller, { socket: "hasty", sizes, withinMs: 1_000 });
+          expect(replies.length).toBeWithin(5, 9); // one more comes every 12 s
+          dropped += sizes.length - replies.length;
         }
         expect(await on.dropped("b", "rate_limited")).toBe(dropped);
         const refused = on.mesh
@@ -246,7 +248,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const id = /"decision":"([^"]+)"/.exec(refused ?? "")?.[1] ?? "";
         expect(await on.mesh.meshctl("explain", id)).toContain("RateLimit default/calm");
         await on.mesh.meshctl("delete", "ratelimit", "calm");
-        expect(await on.untilAnswered(on.client, { socket: "hasty" })).toBe(true);
+        expect(await on.untilEchoed(on.client, { socket: "hasty" })).toBe(true);
       });
 
       test("what another host sends past the mesh is neither passed on nor answered, and is counted", async () => {
@@ -262,9 +264,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
       test("undeclared UDP is nobody's business: it passes, in both directions, as without a mesh", async () => {
         for (const host of [ADDRESS.b, ADDRESS6.b])
-          for (const who of [on.client, on.outside, on.neighbour]) {
+          for (const remote of [on.client, on.outside, on.neighbour]) {
             const options = { host, port: DATAGRAMS.undeclared, sizes: [5, 6_000] };
-            expect((await on.send(who, options)).toSorted()).toEqual([5, 6_000]);
+            expect((await on.send(remote, options)).toSorted()).toEqual([5, 6_000]);
           }
         expect(await on.dropped("a", "not_declared")).toBe(0);
       });

@@ -53,11 +53,11 @@ describe.skipIf(!can)("a request that cannot be served", () => {
     ["a route's timeout", "http://slow.test/slow/5000", "504", "UT"],
   ] as const) {
     test(`for ${what} is ${code}, and ${flags} in the access log`, async () => {
-      const answer = await mesh.curl(url);
-      expect(answer.code).toBe(code);
+      const response = await mesh.curl(url);
+      expect(response.code).toBe(code);
       const record = await mesh.accessOf("a", new URL(url).pathname);
       expect([record.response_code, record.response_flags]).toEqual([Number(code), flags]);
-      if (flags === "UT") expect(answer.seconds).toBeWithin(0.25, 2);
+      if (flags === "UT") expect(response.seconds).toBeWithin(0.25, 2);
     });
   }
 
@@ -135,20 +135,20 @@ describe.skipIf(!can)("limits hold over four threads together", () => {
       Array.from({ length: count }, (_, i) => `x-${i}: 1\r\n`).join("");
     const last = (line: string, more: string): string =>
       `${line} HTTP/1.1\r\nhost: web\r\nconnection: close\r\n${more}`;
-    const said = [
+    const requests = [
       last("GET /status/200", `${fields(97)}\r\n`),
       last("GET /status/200", `${fields(119)}\r\n`),
       last("GET /slow-head", "x: "),
       last("POST /count", "content-length: 100\r\n\r\nonly this"),
     ];
-    const heard = await client.run(
+    const results = await client.run(
       (kit, host, texts) =>
         Promise.all(texts.map((send) => kit.converse({ host, port: 80, send, withinMs: 8_000 }))),
       vip4,
-      said,
+      requests,
     );
-    expect(heard.map(({ text }) => text.slice(9, 12))).toEqual(["200", "431", "408", "408"]);
-    for (const { ms } of heard.slice(2)) expect(ms).toBeWithin(1_900, 4_000);
+    expect(results.map(({ text }) => text.slice(9, 12))).toEqual(["200", "431", "408", "408"]);
+    for (const { ms } of results.slice(2)) expect(ms).toBeWithin(1_900, 4_000);
   });
 
   test(`--connections-max ${CONNECTIONS_MAX}: what comes beyond is reset, and there is room again once they close`, async () => {

@@ -150,8 +150,8 @@ afterAll(() => {
 
 test("every kind of call, its metadata, status, deadline and cancellation pass two agents", async () => {
   const messages = isFull ? 100_000 : 2_000;
-  const told = JSON.parse(await start("node", ["-e", CLIENT, port, `${messages}`]));
-  expect(told).toEqual({
+  const results = JSON.parse(await start("node", ["-e", CLIENT, port, `${messages}`]));
+  expect(results).toEqual({
     unary: { answer: "of 5", head: ["me"], trailer: [[0, 255]] },
     large: { answer: "of 3000000" },
     fail: { code: 9, details: "50 % é" },

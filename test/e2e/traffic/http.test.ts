@@ -43,14 +43,12 @@ describe.skipIf(!can)("requests and answers", () => {
     const send = paths.map((path) => `GET ${path} HTTP/1.1\r\nhost: web\r\n\r\n`).join("");
     const last = `GET /last HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n`;
     for (const port of [80, 81]) {
-      const said = { host: vip.vip4, port, send: send + last, withinMs: 10_000 };
-      const { text, how } = await client.run((kit, o) => kit.converse(o), said);
+      const job = { host: vip.vip4, port, send: send + last, withinMs: 10_000 };
+      const { text, how } = await client.run((kit, o) => kit.converse(o), job);
       expect(how).toBe("end");
       expect(text.match(/HTTP\/1\.1 200/g)).toHaveLength(41);
-      const answered = [...text.matchAll(/slow\n|"url":"([^"]+)"/g)].map(
-        ([all, url]) => url ?? all,
-      );
-      expect(answered).toEqual([
+      const order = [...text.matchAll(/slow\n|"url":"([^"]+)"/g)].map(([all, url]) => url ?? all);
+      expect(order).toEqual([
         ...paths.map((path) => (path.startsWith("/slow") ? "slow\n" : path)),
         "/last",
       ]);
@@ -157,8 +155,8 @@ describe.skipIf(!can)(
 describe.skipIf(!can)("ends and refusals", () => {
   test("a client that ends its direction after the request still gets the whole answer", async () => {
     const send = "GET /slow/100 HTTP/1.1\r\nhost: web\r\n\r\n";
-    const asked = { host: vip.vip4, port: 80, send, ends: true };
-    const { text, how } = await client.run((kit, o) => kit.converse(o), asked);
+    const job = { host: vip.vip4, port: 80, send, ends: true };
+    const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect(how).toBe("end");
     expect(text).toEndWith("slow\n");
   });
@@ -185,9 +183,9 @@ describe.skipIf(!can)("datagrams", () => {
     await mesh.apply(LOGS);
     const { vip4, vip6 } = await mesh.vipOf("logs.default.mesh");
     for (const host of [vip4, vip6]) {
-      const asked = { host, port: 514, sizes: [1, 1_400, 20_000], withinMs: 10_000 };
-      const answers = await client.run((kit, o) => kit.datagrams(o), asked);
-      expect(answers.map(Number).toSorted((a, b) => a - b)).toEqual([1, 1_400, 20_000]);
+      const job = { host, port: 514, sizes: [1, 1_400, 20_000], withinMs: 10_000 };
+      const replies = await client.run((kit, o) => kit.datagrams(o), job);
+      expect(replies.map(Number).toSorted((a, b) => a - b)).toEqual([1, 1_400, 20_000]);
     }
     const labels = ['reporter="destination"', 'connection_security_policy="mutual_tls"'];
     const metric = "ironmesh_udp_received_datagrams_total";
@@ -201,9 +199,9 @@ describe.skipIf(!can)("datagrams", () => {
     await mesh.apply(OUTSIDE);
     const { vip4, vip6 } = await mesh.vipOf("statsd.example");
     for (const host of [vip4, vip6]) {
-      const asked = { host, port: 8125, sizes: [1, 1_400, 20_000], withinMs: 10_000 };
-      const answers = await client.run((kit, o) => kit.datagrams(o), asked);
-      expect(answers.map(Number).toSorted((a, b) => a - b)).toEqual([1, 1_400, 20_000]);
+      const job = { host, port: 8125, sizes: [1, 1_400, 20_000], withinMs: 10_000 };
+      const replies = await client.run((kit, o) => kit.datagrams(o), job);
+      expect(replies.map(Number).toSorted((a, b) => a - b)).toEqual([1, 1_400, 20_000]);
     }
     const labels = ['reporter="source"', 'connection_security_policy="none"'];
     const metric = "ironmesh_udp_received_datagrams_total";

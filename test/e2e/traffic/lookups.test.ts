@@ -71,19 +71,19 @@ if (can)
     });
     afterAll(() => mesh?.down());
 
-    const answerWith = (
+    const setRecord = (
       name: string,
       addresses: readonly string[],
       how: { readonly ttl?: number; readonly fails?: boolean } = {},
     ): Promise<void> =>
       mesh.world.run(
-        (kit, one, answers) => {
-          kit.names.set(one, answers);
+        (kit, one, record) => {
+          kit.names.set(one, record);
         },
         `${name}.lookup.test`,
         { addresses, ttl: 1, ...how },
       );
-    const asked = (question: string): Promise<number> =>
+    const queryCount = (question: string): Promise<number> =>
       mesh.world.run((kit, one) => kit.counts.get(one) ?? 0, question);
     const lineOf = async (name: string): Promise<string> => {
       const lines = (await mesh.endpointsAt("a")).split("\n");
@@ -91,15 +91,16 @@ if (can)
     };
 
     test("all addresses of a name are called, of both families; it is looked up once for all threads, and only when it is used", async () => {
-      await answerWith("api", [ADDRESS.c, ADDRESS6.c], { ttl: 300 });
+      await setRecord("api", [ADDRESS.c, ADDRESS6.c], { ttl: 300 });
       const bodies = new Set<string>();
       for (let i = 0; i < 12; i++)
         bodies.add((await mesh.curl(`http://api.lookup.test/${i}`)).body);
       expect([...bodies].sort()).toEqual([ADDRESS.c, ADDRESS6.c].sort());
-      expect([await asked("api.lookup.test A"), await asked("api.lookup.test AAAA")]).toEqual([
-        1, 1,
-      ]);
-      expect(await asked("unused.lookup.test A")).toBe(0);
+      expect([
+        await queryCount("api.lookup.test A"),
+        await queryCount("api.lookup.test AAAA"),
+      ]).toEqual([1, 1]);
+      expect(await queryCount("unused.lookup.test A")).toBe(0);
       expect(await lineOf("api")).toMatch(
         /10\.79\.1\.3:7101 \(api\.lookup\.test:7101: \d+s old, for 5m, from 10\.79\.1\.3\)/,
       );
@@ -112,21 +113,21 @@ if (can)
     });
 
     test("an opaque port goes to the endpoint's own name and port", async () => {
-      await answerWith("primary", [ADDRESS.c]);
-      const words = ["-sS", "-m", "10", "telnet://db.lookup.test:5432"];
-      const { stdout } = await mesh.hosts.run("a", ["curl", ...words], { uid: UID.client });
+      await setRecord("primary", [ADDRESS.c]);
+      const args = ["-sS", "-m", "10", "telnet://db.lookup.test:5432"];
+      const { stdout } = await mesh.hosts.run("a", ["curl", ...args], { uid: UID.client });
       expect(stdout).toBe("ready\n");
-      expect(await asked("db.lookup.test A")).toBe(0);
+      expect(await queryCount("db.lookup.test A")).toBe(0);
     });
 
     test("TLS goes by its server name to a logical name's first address, and nobody opens it", async () => {
-      await answerWith("pay", [ADDRESS.c, "192.0.2.1"]);
+      await setRecord("pay", [ADDRESS.c, "192.0.2.1"]);
       const { body } = await mesh.curl("--cacert", certificate, "https://pay.lookup.test/");
       expect(body).toBe("paid pay.lookup.test\n");
     });
 
     test("a name without an address, and one that leads to this host, are 503 with flag UH, and why is shown", async () => {
-      await answerWith("here", ["127.0.0.1", ADDRESS.a]);
+      await setRecord("here", ["127.0.0.1", ADDRESS.a]);
       for (const name of ["nobody", "here"]) {
         const { code, seconds } = await mesh.curl(`http://${name}.lookup.test/${name}`);
         expect([code, seconds < 5]).toEqual(["503", true]);
@@ -138,8 +139,8 @@ if (can)
     });
 
     test("explain says that nothing of the mesh stands behind it, and where to look", async () => {
-      const words = ["--from", "client", "--to", "api.lookup.test", "--method", "GET"];
-      const { code, stderr } = await mesh.explainThere("a", ...words);
+      const args = ["--from", "client", "--to", "api.lookup.test", "--method", "GET"];
+      const { code, stderr } = await mesh.explainThere("a", ...args);
       expect([code, stderr]).toEqual([
         1,
         expect.stringContaining("is what a ServiceEntry declares"),
@@ -148,12 +149,12 @@ if (can)
     });
 
     test("a name follows its answers, and keeps the last good one while the resolver fails", async () => {
-      await answerWith("nobody", [ADDRESS.c]);
+      await setRecord("nobody", [ADDRESS.c]);
       await eventually("the name has an address", async () => {
         const { body } = await mesh.curl("http://nobody.lookup.test/");
         return body === ADDRESS.c;
       });
-      await answerWith("nobody", [], { fails: true });
+      await setRecord("nobody", [], { fails: true });
       await eventually("the answer is stale", async () =>
         (await lineOf("nobody")).includes("stale: 10.79.1.3 answers SERVFAIL"),
       );

@@ -150,7 +150,7 @@ timed(can, "ws over Upgrade", () => {
 });
 
 timed(can, "curl and h2load", () => {
-  const curl = (...words: string[]): Promise<string> =>
+  const curl = (...args: string[]): Promise<string> =>
     asClient(
       "curl",
       "-sS",
@@ -160,7 +160,7 @@ timed(can, "curl and h2load", () => {
       "/dev/null",
       "-w",
       "%{http_version} %{http_code} %{size_download}",
-      ...words,
+      ...args,
     );
 
   test("curl by prior knowledge gets HTTP/2, and 50 MB in it", async () => {
@@ -181,7 +181,7 @@ timed(can, "curl and h2load", () => {
   });
 
   test("h2load: 20,000 requests in 50 streams of each of 8 connections are all answered", async () => {
-    const said = await asClient(
+    const output = await asClient(
       "h2load",
       "-n",
       "20000",
@@ -191,7 +191,7 @@ timed(can, "curl and h2load", () => {
       "50", // in all fewer than Node's backlog
       "http://web/size/100",
     );
-    expect(said).toContain(
+    expect(output).toContain(
       "20000 total, 20000 started, 20000 done, 20000 succeeded, 0 failed, 0 errored, 0 timeout",
     );
   });
@@ -213,7 +213,7 @@ timed(can, "Chromium", () => {
     try {
       await browser.page.goto("http://chat.default.mesh/");
       expect(await browser.page.title()).toBe("chat");
-      const said = await browser.page.evaluate(`new Promise((resolve) => {
+      const output = await browser.page.evaluate(`new Promise((resolve) => {
         const socket = new WebSocket("ws://" + location.host + "/", "chat");
         const large = "x".repeat(3000000);
         const told = { protocol: "", extensions: "", texts: 0 };
@@ -229,7 +229,7 @@ timed(can, "Chromium", () => {
         };
         socket.onclose = ({ code, reason, wasClean }) => resolve({ ...told, code, reason, wasClean });
       })`);
-      expect(said).toEqual({
+      expect(output).toEqual({
         protocol: "chat",
         extensions: "permessage-deflate",
         texts: 100,
@@ -237,7 +237,7 @@ timed(can, "Chromium", () => {
         reason: "as you wish",
         wasClean: true,
       });
-      expect(browser.complaints.filter((text) => !text.includes("favicon"))).toEqual([]);
+      expect(browser.errors.filter((text) => !text.includes("favicon"))).toEqual([]);
     } finally {
       await browser.close();
     }

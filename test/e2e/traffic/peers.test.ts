@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
-import { PeerMesh, STRANGER } from "../support/peer-servers.ts";
+import { PeerMesh, UNREGISTERED_HOST } from "../support/peer-servers.ts";
 import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
@@ -26,17 +26,19 @@ if (can)
 afterAll(() => on?.down());
 
 timed(can, "psql and PostgreSQL", () => {
-  const WAYS = ["pg", "pg-unsaid", STRANGER];
+  const WAYS = ["pg", "pg-unsaid", UNREGISTERED_HOST];
   const to = (host: string, more = ""): string =>
     `psql -X -q -At -v ON_ERROR_STOP=1 "host=${host} user=postgres connect_timeout=10 gssencmode=disable ${more}"`;
 
   for (const host of WAYS)
     test(`ask for TLS before anything is said, get it, and it is PostgreSQL's own: ${host}`, async () => {
       const verified =
-        host === STRANGER ? "sslmode=require" : `sslmode=verify-full sslrootcert=${on.certificate}`;
-      const asked = "select ssl, version from pg_stat_ssl where pid = pg_backend_pid()";
-      expect(await on.sh(`${to(host, verified)} -c "${asked}"`)).toBe("t|TLSv1.3\n");
-      expect(await on.sh(`${to(host, "sslmode=disable")} -c "${asked}"`)).toBe("f|\n");
+        host === UNREGISTERED_HOST
+          ? "sslmode=require"
+          : `sslmode=verify-full sslrootcert=${on.certificate}`;
+      const sql = "select ssl, version from pg_stat_ssl where pid = pg_backend_pid()";
+      expect(await on.sh(`${to(host, verified)} -c "${sql}"`)).toBe("t|TLSv1.3\n");
+      expect(await on.sh(`${to(host, "sslmode=disable")} -c "${sql}"`)).toBe("f|\n");
     });
 
   for (const host of WAYS)
@@ -92,10 +94,10 @@ SQL`);
 
   test("who reads nothing for five seconds, in the middle of a large answer, still gets all of it", async () => {
     const rows = 60_000;
-    const said = await on.sh(
+    const output = await on.sh(
       `${to("pg")} -c "copy (select repeat('x', 999) from generate_series(1, ${rows})) to stdout" | (sleep 5; wc -c)`,
     );
-    expect(said.trim()).toBe(`${rows * 1_000}`);
+    expect(output.trim()).toBe(`${rows * 1_000}`);
   });
 
   for (const host of WAYS)
@@ -106,16 +108,16 @@ SQL`);
 });
 
 timed(can, "redis-cli and Redis", () => {
-  const WAYS = ["redis", "redis-unsaid", STRANGER];
+  const WAYS = ["redis", "redis-unsaid", UNREGISTERED_HOST];
   for (const host of WAYS)
     test(`100,000 commands in one pipeline are all answered, in order: ${host}`, async () => {
-      const said = await on.sh(`redis-cli -h ${host} flushall
+      const output = await on.sh(`redis-cli -h ${host} flushall
         seq 100000 | awk '{ printf "*3\\r\\n$3\\r\\nSET\\r\\n$%d\\r\\nk%d\\r\\n$100\\r\\n%0100d\\r\\n", length($1) + 1, $1, $1 }' > mass
         redis-cli -h ${host} --pipe < mass
         redis-cli -h ${host} dbsize
         redis-cli -h ${host} get k77777`);
-      expect(said).toContain("errors: 0, replies: 100000");
-      expect(said.trim().split("\n").slice(-2)).toEqual(["100000", "77777".padStart(100, "0")]);
+      expect(output).toContain("errors: 0, replies: 100000");
+      expect(output.trim().split("\n").slice(-2)).toEqual(["100000", "77777".padStart(100, "0")]);
       const pinged = await on.sh(`seq -f 'echo n%.0f' 2000 | redis-cli -h ${host}`);
       expect(pinged.trim().split("\n")).toEqual(
         Array.from({ length: 2_000 }, (_, i) => `n${i + 1}`),
@@ -124,10 +126,10 @@ timed(can, "redis-cli and Redis", () => {
 
   for (const host of WAYS)
     test(`a value of 16 MB goes in and comes out the same: ${host}`, async () => {
-      const said = await on.sh(`head -c 16000000 /dev/urandom > value
+      const output = await on.sh(`head -c 16000000 /dev/urandom > value
         redis-cli -h ${host} -x set large < value
         redis-cli -h ${host} --raw get large | head -c 16000000 | cmp - value && echo same`);
-      expect(said).toBe("OK\nsame\n");
+      expect(output).toBe("OK\nsame\n");
     });
 
   for (const host of WAYS)
@@ -162,8 +164,8 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
   });
 
   /** Until the server's greeting. */
-  const greetedAfterMs = async (who: Remote, host: string, port: number): Promise<number> => {
-    const { text, how, ms } = await who.run((kit, o) => kit.converse(o), {
+  const greetedAfterMs = async (remote: Remote, host: string, port: number): Promise<number> => {
+    const { text, how, ms } = await remote.run((kit, o) => kit.converse(o), {
       host,
       port,
       until: "mysql_native_password",
@@ -173,18 +175,18 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
   };
 
   test("a port that says MYSQL has no delay, one that does not say has it once, on whatever thread, and the mesh does not know of it either", async () => {
-    const said = (await on.mesh.vipOf("maria.default.mesh")).vip4;
-    const unsaid = (await on.mesh.vipOf("maria-unsaid.default.mesh")).vip4;
+    const output = (await on.mesh.vipOf("maria.default.mesh")).vip4;
+    const undeclaredVip = (await on.mesh.vipOf("maria-unsaid.default.mesh")).vip4;
     const outside = await on.mesh.remote("c", UID.outside);
     const figures: Record<string, number[]> = {};
-    for (const [way, who, host, port] of [
-      ["declared", client, said, 3306],
-      ["undeclared", client, unsaid, PEERS.mariadbExtra],
-      ["unknown to the mesh", client, STRANGER, PEERS.mariadbExtra],
+    for (const [way, remote, host, port] of [
+      ["declared", client, output, 3306],
+      ["undeclared", client, undeclaredVip, PEERS.mariadbExtra],
+      ["unknown to the mesh", client, UNREGISTERED_HOST, PEERS.mariadbExtra],
       ["from a host without an agent", outside, "10.79.1.2", PEERS.mariadbExtra],
     ] as const) {
       const times: number[] = [];
-      for (let i = 0; i < 12; i++) times.push(await greetedAfterMs(who, host, port));
+      for (let i = 0; i < 12; i++) times.push(await greetedAfterMs(remote, host, port));
       figures[way] = times;
     }
     console.log(
@@ -200,17 +202,17 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
   const WAYS: readonly (readonly [string, number])[] = [
     ["maria", 3306],
     ["maria-unsaid", PEERS.mariadbExtra],
-    [STRANGER, PEERS.mariadb],
+    [UNREGISTERED_HOST, PEERS.mariadb],
   ];
   const to = (host: string, port: number): string =>
     `mariadb --no-defaults -h ${host} -P ${port} -u shop -psecret --batch --skip-column-names shop`;
 
   for (const [host, port] of WAYS)
     test(`some MB go in and come out: ${host}:${port}`, async () => {
-      const said = await on.sh(`seq 100000 | awk '{ printf "%d\\t%0100d\\n", $1, $1 }' > rows
+      const output = await on.sh(`seq 100000 | awk '{ printf "%d\\t%0100d\\n", $1, $1 }' > rows
         ${to(host, port)} --local-infile=1 -e "create or replace table t (id int primary key, word text); load data local infile 'rows' into table t; select count(*), sum(id) from t"
         ${to(host, port)} --quick -e "select * from t order by id" | cmp - rows && echo same`);
-      expect(said).toBe("100000\t5000050000\nsame\n");
+      expect(output).toBe("100000\t5000050000\nsame\n");
     });
 
   for (const [host, port] of WAYS)
@@ -246,21 +248,21 @@ timed(can, "ssh and sshd", () => {
   const WAYS: readonly (readonly [string, number])[] = [
     ["shell", 22],
     ["shell-unsaid", 22],
-    [STRANGER, PEERS.sshd],
+    [UNREGISTERED_HOST, PEERS.sshd],
   ];
   for (const [host, port] of WAYS)
     test(`scp of 16 MB there and back: ${host}`, async () => {
       const scp = `scp -q -F ssh -S "$(command -v ssh)" -P ${port}`;
-      const said = await on.sh(`head -c 16000000 /dev/urandom > there
+      const output = await on.sh(`head -c 16000000 /dev/urandom > there
         ${scp} there ${host}:${on.stateOf("sshd")}/file
         ${scp} ${host}:${on.stateOf("sshd")}/file back
         cmp there back && echo same`);
-      expect(said).toBe("same\n");
+      expect(output).toBe("same\n");
     });
 
   for (const [host, port] of WAYS)
     test(`a session in which somebody types now and then answers at once, and its exit code comes back: ${host}`, async () => {
-      const said =
+      const output =
         await on.try(`coproc there { ssh -F ssh -p ${port} ${host} 'while read -r line; do echo "$line"; done; exit 7'; }
         echo first >&"\${there[1]}"; read -r -u "\${there[0]}" got; echo "0 $got"
         for i in 1 2 3 4 5 6 7 8; do
@@ -273,11 +275,11 @@ timed(can, "ssh and sshd", () => {
         done
         eval "exec \${there[1]}>&-"
         wait $there_PID`);
-      const lines = said.stdout
+      const lines = output.stdout
         .trim()
         .split("\n")
         .map((line) => line.split(" "));
-      expect(lines.map(([, ...words]) => words.join(" "))).toEqual([
+      expect(lines.map(([, ...args]) => args.join(" "))).toEqual([
         "first",
         ...[1, 2, 3, 4, 5, 6, 7, 8].map((i) => `type ${i}`),
       ]);
@@ -288,7 +290,7 @@ timed(can, "ssh and sshd", () => {
           .map(([us]) => Math.round(Number(us) / 1_000))
           .join(" "),
       );
-      expect([said.code, said.stderr]).toEqual([7, ""]);
+      expect([output.code, output.stderr]).toEqual([7, ""]);
     });
 });
 

@@ -3,13 +3,13 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { RolloutView } from "../../../agent/api/ironmesh/rollout-status.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { AskedVersions, Behaviour } from "../programs/two-versions.ts";
+import type { Behaviour, VersionCounts } from "../programs/two-versions.ts";
 import { Mesh } from "../support/mesh.ts";
 import { UID, VERSIONS } from "../support/ports.ts";
 
 setDefaultTimeout(180_000);
 const REQUESTS_MAX = 10_000;
-const SUFFERED_MAX = 100;
+const AFFECTED_MAX = 100;
 const AT_ONCE = 32;
 const can = await canRun("rollouts");
 let mesh: Mesh;
@@ -64,23 +64,23 @@ afterAll(() => mesh?.down());
 /** Of the second version. */
 async function behave(behaviour: Behaviour): Promise<void> {
   const url = `http://127.0.0.1:${VERSIONS.two}/behaviour`;
-  const words = ["curl", "-sf", "-X", "PUT", "-d", JSON.stringify(behaviour), url];
+  const args = ["curl", "-sf", "-X", "PUT", "-d", JSON.stringify(behaviour), url];
   await eventually(
     "the second version",
-    async () => (await mesh.hosts.run("b", words, { uid: UID.versionTwo })).code === 0,
+    async () => (await mesh.hosts.run("b", args, { uid: UID.versionTwo })).code === 0,
   );
 }
 
-async function ask(count: number): Promise<AskedVersions> {
-  const words = [shop, "80", `${count}`, `${AT_ONCE}`, "shop"];
+async function sendRequests(count: number): Promise<VersionCounts> {
+  const args = [shop, "80", `${count}`, `${AT_ONCE}`, "shop"];
   const ran = await mesh.hosts.run(
     "a",
-    ["node", program, "ask", ...words],
+    ["node", program, "ask", ...args],
     { uid: UID.client },
     120_000,
   );
   if (ran.code !== 0) throw new Error(`the client: ${ran.stderr}`);
-  return JSON.parse(ran.stdout) as AskedVersions;
+  return JSON.parse(ran.stdout) as VersionCounts;
 }
 
 async function status(): Promise<RolloutView | undefined> {
@@ -98,17 +98,17 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
   ])("less than 100 suffer by a version that %s, then it gets none", async (_what, behaviour) => {
     await behave(behaviour);
     await mesh.apply(rollout("[10, 50]", `  stepRequests: ${100 + behaviour.failing}\n`));
-    let [asked, byNew, suffered] = [0, 0, 0];
-    while ((await status())?.phase === "running" && asked < REQUESTS_MAX) {
-      const { answers, failures } = await ask(500);
-      asked += 500;
-      byNew += answers["v2"] ?? 0;
-      suffered = behaviour.failing > 0 ? suffered + failures : byNew;
+    let [sent, byNew, affected] = [0, 0, 0];
+    while ((await status())?.phase === "running" && sent < REQUESTS_MAX) {
+      const { responses, failures } = await sendRequests(500);
+      sent += 500;
+      byNew += responses["v2"] ?? 0;
+      affected = behaviour.failing > 0 ? affected + failures : byNew;
     }
-    console.log(`${JSON.stringify(behaviour)}: of ${asked}, v2 got ${byNew}, ${suffered} suffered`);
-    expect(suffered).toBeWithin(1, SUFFERED_MAX);
+    console.log(`${JSON.stringify(behaviour)}: of ${sent}, v2 got ${byNew}, ${affected} suffered`);
+    expect(affected).toBeWithin(1, AFFECTED_MAX);
     expect(await status()).toMatchObject({ phase: "returned", weight: 0 });
-    expect((await ask(300)).answers).toEqual({ v1: 300 });
+    expect((await sendRequests(300)).responses).toEqual({ v1: 300 });
   });
 
   test("a good version gets them all in the end", async () => {
@@ -118,12 +118,12 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
     await eventually(
       "all requests for the new version",
       async () => {
-        failed += (await ask(500)).failures;
+        failed += (await sendRequests(500)).failures;
         return (await status())?.phase === "done";
       },
       60_000,
     );
-    expect(await ask(300)).toEqual({ answers: { v2: 300 }, failures: 0 });
+    expect(await sendRequests(300)).toEqual({ responses: { v2: 300 }, failures: 0 });
     expect(failed).toBe(0);
   });
 
@@ -136,14 +136,14 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
     };
     const clients = await Promise.all(Array.from({ length: 12 }, () => open("")));
     expect(new Set(clients.map(({ version }) => version))).toEqual(new Set(["v1", "v2"]));
-    const lookAgain = async () => {
+    const expectSameVersions = async () => {
       for (const { cookie, version } of clients)
         expect(await open(cookie)).toEqual({ version, cookie: "" });
     };
-    await lookAgain();
+    await expectSameVersions();
     const before = await status();
     await mesh.kill("server");
-    await lookAgain();
+    await expectSameVersions();
     mesh.startServer();
     const after = await eventually("the server again, and what agents saw", async () => {
       const found = await status().catch(() => undefined);
@@ -153,10 +153,13 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
     expect({ sinceMs, weight, phase }).toEqual({
       ...{ sinceMs: before?.sinceMs ?? 0, weight: 50, phase: "running" },
     });
-    await lookAgain();
+    await expectSameVersions();
     await mesh.meshctl("rollout", "promote", "shop");
     // Each data thread has it a moment after the first.
-    await eventually("the new version for all", async () => (await ask(100)).answers["v2"] === 100);
-    expect((await ask(100)).answers).toEqual({ v2: 100 });
+    await eventually(
+      "the new version for all",
+      async () => (await sendRequests(100)).responses["v2"] === 100,
+    );
+    expect((await sendRequests(100)).responses).toEqual({ v2: 100 });
   });
 });

@@ -20,7 +20,7 @@ const can = await canRun("shares of callers");
 let mesh: Mesh;
 /** Processes: the client's workload on a, one of no workload there, and one on c, which has no agent. */
 let client: Remote;
-let stranger: Remote;
+let unmanaged: Remote;
 let outside: Remote;
 let web = "";
 let raw = "";
@@ -29,7 +29,7 @@ beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up([], ["--connections-max", `${LIMIT}`]);
   client = await mesh.remote("a", UID.client);
-  stranger = await mesh.remote("a", UID.stranger);
+  unmanaged = await mesh.remote("a", UID.unmanaged);
   outside = await mesh.remote("c", UID.outside);
   web = (await mesh.vipOf("web.default.mesh")).vip4;
   raw = (await mesh.vipOf("raw.default.mesh")).vip4;
@@ -101,16 +101,16 @@ const release = (by: Remote): Promise<void> =>
 const exchanges = (by: Remote) =>
   by.run(
     async (kit, http, tcp, count) => {
-      const heard: string[] = [];
+      const results: string[] = [];
       let slowestMs = 0;
       for (let i = 0; i < count; i++) {
         const send = "GET /status/200 HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
         const one = await kit.converse({ host: http, port: 80, send });
         const two = await kit.converse({ host: tcp, port: 9000, send: "hello", until: "hello" });
-        heard.push(`${one.text.slice(9, 12)} ${two.how}`);
+        results.push(`${one.text.slice(9, 12)} ${two.how}`);
         slowestMs = Math.max(slowestMs, one.ms, two.ms);
       }
-      return { heard: [...new Set(heard)], slowestMs };
+      return { results: [...new Set(results)], slowestMs };
     },
     web,
     raw,
@@ -121,7 +121,7 @@ const exchanges = (by: Remote) =>
 const POLL_MS = isFull ? 15_000 : 1_500;
 
 /** What nobody may lose: a long poll, a stream of events between two events, and pooled connections that wait for their next use. */
-const begin = (by: Remote): Promise<void> =>
+const openLongLived = (by: Remote): Promise<void> =>
   by.run(
     async (kit, http, tcp, pollMs) => {
       const open = (name: string, host: string, port: number, text: string, until: string) =>
@@ -158,7 +158,7 @@ const finish = (by: Remote): Promise<string[]> =>
     kit.sockets.get("events")?.write("3\r\ntwo\r\n");
     kit.sockets.get("kept")?.write("GET /status/201 HTTP/1.1\r\nhost: web\r\n\r\n");
     kit.sockets.get("asked")?.write("again");
-    const isWhole = (): boolean => whole.every((told) => kit.texts.join("\n").includes(told));
+    const isWhole = (): boolean => whole.every((texts) => kit.texts.join("\n").includes(texts));
     for (let i = 0; i < 400 && !isWhole(); i++) await kit.sleep(50);
     const texts = kit.texts.splice(0);
     for (const socket of kit.sockets.values()) socket.removeAllListeners("close").destroy();
@@ -166,7 +166,7 @@ const finish = (by: Remote): Promise<string[]> =>
     return texts;
   }, WHOLE);
 
-async function keepNobodyOut(
+async function expectNoLockout(
   at: Member,
   greedy: Remote,
   fill: () => Promise<unknown>,
@@ -174,19 +174,19 @@ async function keepNobodyOut(
 ): Promise<void> {
   const [first] = others;
   if (first === undefined) throw new Error("somebody must be kept out");
-  await begin(first);
+  await openLongLived(first);
   const dropped = await mesh.metric(at, "ironmesh_connections_dropped_total");
   await fill();
   for (const other of others) {
-    const { heard, slowestMs } = await exchanges(other);
+    const { results, slowestMs } = await exchanges(other);
     console.log(
       `${2 * REQUESTS} connections of others: the slowest took ${Math.round(slowestMs)} ms`,
     );
-    expect(heard).toEqual(["200 enough"]);
+    expect(results).toEqual(["200 enough"]);
   }
   const texts = (await finish(first)).join("\n");
   expect(texts).not.toContain("closed");
-  for (const told of WHOLE) expect(texts).toContain(told);
+  for (const text of WHOLE) expect(texts).toContain(text);
   await release(greedy);
   const now = await mesh.metric(at, "ironmesh_connections_dropped_total");
   console.log(`${now - dropped} silent connections were dropped`);
@@ -196,62 +196,66 @@ const inFull: typeof test | (() => void) = isFull ? test : () => {};
 
 describe.skipIf(!can)(`${SILENT} silent connections, of ${LIMIT} that an agent may have,`, () => {
   inFull("of a program of no workload keep no workload of its host out", () =>
-    keepNobodyOut("a", stranger, () => hold(stranger, web, 80), [client]),
+    expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]),
   );
 
   test("of a workload keep no other program of its host out", () =>
-    keepNobodyOut("a", client, () => hold(client, raw, 9000), [stranger]));
+    expectNoLockout("a", client, () => hold(client, raw, 9000), [unmanaged]));
 
   test("of a stranger on the network keep no host of the mesh out", () =>
-    keepNobodyOut("b", outside, () => hold(outside, ADDRESS.b, BACKEND.http), [client, stranger]));
+    expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, BACKEND.http), [
+      client,
+      unmanaged,
+    ]));
 
   inFull("of a joined host keep no other host out", () =>
-    keepNobodyOut("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE_FRAMED), [client]),
+    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE_FRAMED), [client]),
   );
 
   inFull("of a joined host that never asks for a stream keep no other host out", () =>
-    keepNobodyOut("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
+    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
   );
 
   inFull("that never begin their TLS handshake keep no host of the mesh out", () =>
-    keepNobodyOut("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
+    expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
   );
 
   inFull("of which every one has had its answer, keep no other user of the host out", async () => {
-    const used = await stranger.run(
+    const used = await unmanaged.run(
       async (kit, host, count) => {
-        let answered = 0;
+        let served = 0;
         for (let i = 0; i < count; i++) {
           const socket = kit.connect(80, host);
           kit.sockets.set(`used${i}`, socket);
           socket.on("error", () => {});
           socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
           await new Promise<void>((resolve) => {
-            socket.once("data", () => resolve(void answered++));
+            socket.once("data", () => resolve(void served++));
             socket.once("close", () => resolve());
           });
         }
-        return answered;
+        return served;
       },
       web,
       SILENT,
     );
     expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
     const other = await mesh.remote("a", UID.outside);
-    for (const one of [other, client]) expect((await exchanges(one)).heard).toEqual(["200 enough"]);
-    await release(stranger);
+    for (const one of [other, client])
+      expect((await exchanges(one)).results).toEqual(["200 enough"]);
+    await release(unmanaged);
   });
 
   inFull("are told once a minute in words that name the caller", () => {
-    const told = (host: Member): string[] =>
+    const loggedClients = (host: Member): string[] =>
       mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
     for (const caller of [
-      `programs of no workload (uid ${UID.stranger})`,
+      `programs of no workload (uid ${UID.unmanaged})`,
       "workload default/client",
     ])
-      expect(told("a").join()).toContain(caller);
-    expect(told("b").join()).toContain(`${ADDRESS.c} (outside of the mesh)`);
-    expect(told("b").join()).toContain(`host ${ADDRESS.c} (spiffe://`);
+      expect(loggedClients("a").join()).toContain(caller);
+    expect(loggedClients("b").join()).toContain(`${ADDRESS.c} (outside of the mesh)`);
+    expect(loggedClients("b").join()).toContain(`host ${ADDRESS.c} (spiffe://`);
     expect(mesh.log("agent-a")).not.toContain("a bug of ours");
     expect(mesh.log("agent-b")).not.toContain("a bug of ours");
   });

@@ -98,17 +98,17 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     await mesh.apply(RESOURCES);
     vip = await mesh.vipOf("vault.default.mesh");
     await eventually("both versions answer", async () => {
-      const answers = [await get("https://vault/"), await get("https://a.vault.test/")];
-      return answers.every((answer) => answer.startsWith("v"));
+      const responses = [await get("https://vault/"), await get("https://a.vault.test/")];
+      return responses.every((response) => response.startsWith("v"));
     });
   });
   afterAll(() => mesh?.down());
 
   /** What curl prints, which trusts the apps' own certificate and no other; or how it fails. */
-  async function get(url: string, ...words: readonly string[]): Promise<string> {
+  async function get(url: string, ...args: readonly string[]): Promise<string> {
     const { hostname } = new URL(url);
     const known = hostname.endsWith(".test") ? ["--resolve", `${hostname}:443:${vip.vip4}`] : [];
-    const command = ["curl", "-sS", "-m", "20", "--cacert", certificate, ...known, ...words, url];
+    const command = ["curl", "-sS", "-m", "20", "--cacert", certificate, ...known, ...args, url];
     const { code, stdout, stderr } = await mesh.hosts.run("a", command, { uid: UID.client });
     return code === 0 ? stdout : `curl ${code}: ${stderr}`;
   }
@@ -208,9 +208,9 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
   if (isFull)
     test("OpenSSL's s_client, with TLS 1.2 and 1.3", async () => {
       for (const version of ["-tls1_2", "-tls1_3"]) {
-        const words = ["-connect", `${vip.vip4}:443`, "-servername", "x.vault.test", version];
-        const ask = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile ${certificate} ${words.join(" ")}`;
-        const { stdout } = await mesh.hosts.run("a", ["sh", "-c", ask], { uid: UID.client });
+        const args = ["-connect", `${vip.vip4}:443`, "-servername", "x.vault.test", version];
+        const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile ${certificate} ${args.join(" ")}`;
+        const { stdout } = await mesh.hosts.run("a", ["sh", "-c", script], { uid: UID.client });
         expect(stdout).toEndWith("v2 x.vault.test\n");
       }
     });

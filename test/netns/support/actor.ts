@@ -35,24 +35,24 @@ import { listenOn, type TcpAcceptor } from "../../../agent/os/tcp/tcp-listener.t
 import { AppDials } from "../../../agent/os/tcp/transparent-dial.ts";
 import { OsDatagrams } from "../../../agent/os/udp/datagram-network.ts";
 import { ForwardSocket } from "../../../agent/os/udp/dns-sockets.ts";
-import { RawAnswers } from "../../../agent/os/udp/raw-sender.ts";
+import { RawSockets } from "../../../agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "../../../agent/os/udp/udp-listener.ts";
-import { NameServer } from "../../../agent/proxy/dns/server.ts";
-import { forwardOverTcp, NameStreams } from "../../../agent/proxy/dns/tcp-server.ts";
+import { DnsServer } from "../../../agent/proxy/dns/server.ts";
+import { DnsTcpServer, forwardOverTcp } from "../../../agent/proxy/dns/tcp-server.ts";
 import { DnsLease } from "../../../agent/redirect/dns-lease.ts";
-import { remindConntrack } from "../../../agent/redirect/guard/conntrack-restore.ts";
+import { restoreConntrackEntries } from "../../../agent/redirect/guard/conntrack-restore.ts";
 import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
-import { answerDatagrams } from "../../../agent/thread/dns.ts";
+import { serveDnsDatagrams } from "../../../agent/thread/dns.ts";
 import { APP_PORT } from "./redirect-plan.ts";
 
 /** How long a datagram's answer may take on a busy machine. */
-const ANSWER_MS = 2_000;
+const REPLY_TIMEOUT_MS = 2_000;
 
-type Order = { act: string } & Record<string, unknown>;
+type Command = { act: string } & Record<string, unknown>;
 const seen: Record<string, number> = {};
 let loop: Loop | undefined;
 let redirected: RedirectedCalls | undefined;
-const held = new Map<string, Socket | UdpSocket>();
+const sockets = new Map<string, Socket | UdpSocket>();
 
 async function ourLoop(): Promise<Loop> {
   if (loop === undefined) {
@@ -68,14 +68,20 @@ const note = (what: string): void => {
 
 /** Listens as the agent does, and notes `PORT <- ORIGINAL DESTINATION`. */
 /** `asIs`: also connections that TPROXY leads there, noted as `own`. `echoes`: they stay open, and each is answered by what it said and where it was going. */
-async function listenRedirected({ address, port, resets, asIs, echoes }: Order): Promise<unknown> {
+async function listenRedirected({
+  address,
+  port,
+  resets,
+  asIs,
+  echoes,
+}: Command): Promise<unknown> {
   const own = await ourLoop();
   const acceptor: TcpAcceptor = {
     onAccept(stream, original) {
       const how = original?.isOwn === true ? "own " : "";
       note(`${port} <- ${how}${original?.address}:${original?.port}`);
       if (echoes === true) redirected ??= new RedirectedCalls(own);
-      redirected?.note(stream, original);
+      redirected?.record(stream, original);
       if (echoes === true) {
         stream.handler = echoWith(` at ${port} for ${original?.port}`);
       } else if (resets === true) stream.reset();
@@ -89,9 +95,9 @@ async function listenRedirected({ address, port, resets, asIs, echoes }: Order):
 
 const echoWith = (suffix: string): StreamHandler => ({
   onData: (stream, bytes, start, end) => {
-    const said = new TextDecoder().decode(bytes.subarray(start, end));
-    const answer = new TextEncoder().encode(`${said}${suffix}`);
-    stream.write(answer, 0, answer.length);
+    const message = new TextDecoder().decode(bytes.subarray(start, end));
+    const reply = new TextEncoder().encode(`${message}${suffix}`);
+    stream.write(reply, 0, reply.length);
   },
   onEnd: (stream) => stream.close(),
   onOpen() {},
@@ -100,23 +106,23 @@ const echoWith = (suffix: string): StreamHandler => ({
 });
 
 /** Takes datagrams as the agent does, notes `udp PORT <- ORIGINAL DESTINATION`, and sends each back as if from there. */
-async function listenDatagrams({ address, port }: Order): Promise<unknown> {
+async function listenDatagrams({ address, port }: Command): Promise<unknown> {
   const own = await ourLoop();
-  const answers = new RawAnswers(own);
+  const rawReplies = new RawSockets(own);
   const at = address as string;
   const opened = openTransparent(own, at, port as number);
   if (!opened.ok) throw new Error(`${at} ${port}: ${opened.error}`);
   new UdpListener(own, opened.value, at.includes(":"), {
     onDatagram({ from, to, bytes, start, end }) {
       note(`udp ${port} <- ${to.address}:${to.port}`);
-      answers.answerer(to, from).send(bytes, start, end);
+      rawReplies.replySender(to, from).send(bytes, start, end);
     },
   });
   return "listening";
 }
 
 /** Sends a datagram to an app as the agent does for a caller at `from`. Resolves with the app's answer. */
-async function callApp({ address, port, from, fromPort }: Order): Promise<unknown> {
+async function callApp({ address, port, from, fromPort }: Command): Promise<unknown> {
   const own = await ourLoop();
   const datagrams = new OsDatagrams(own, new AppDials(own, true));
   const call = { address, port, from, fromPort } as AppCall;
@@ -140,7 +146,7 @@ async function callApp({ address, port, from, fromPort }: Order): Promise<unknow
 let kept: { readonly dials: AppDials; readonly clock: { nowMs: number } } | undefined;
 
 /** The address from which one and the same AppDials would call, after its clock went on by `laterMs`. */
-async function dialsFrom({ address, from, laterMs }: Order): Promise<unknown> {
+async function dialsFrom({ address, from, laterMs }: Command): Promise<unknown> {
   if (kept === undefined) {
     const own = await ourLoop();
     const clock = { nowMs: 0 };
@@ -150,11 +156,11 @@ async function dialsFrom({ address, from, laterMs }: Order): Promise<unknown> {
   }
   kept.clock.nowMs += laterMs as number;
   const seen = kept.dials.from(from as string, 0, address as string);
-  return seen === undefined ? "nowhere" : `${seen.isBorrowed ? "borrowed" : "own"} ${seen.address}`;
+  return seen === undefined ? "nowhere" : `${seen.isNonLocal ? "borrowed" : "own"} ${seen.address}`;
 }
 
 /** As callApp(), by TCP: says something, and resolves with what the app answers. */
-async function callAppByTcp({ address, port, from }: Order): Promise<unknown> {
+async function callAppByTcp({ address, port, from }: Command): Promise<unknown> {
   const own = await ourLoop();
   const target = { is: "plain", address: address as string, port: port as number } as const;
   const seen = new AppDials(own, true).from(from as string, 0, target.address);
@@ -184,7 +190,7 @@ async function callAppByTcp({ address, port, from }: Order): Promise<unknown> {
 }
 
 /** Accepts one connection at `port`, disconnects its socket and calls `address` by it: the socket keeps what it took over from its caller. */
-async function useAgain({ port, address, to }: Order): Promise<string> {
+async function useAgain({ port, address, to }: Command): Promise<string> {
   const libc = openLibc();
   const { base, bytes, words } = mapArena(4_096);
   const socket = libc.socket(AF_INET6, SOCK_STREAM | SOCK_FLAGS, 0);
@@ -214,18 +220,18 @@ async function useAgain({ port, address, to }: Order): Promise<string> {
 }
 
 /** Servers that wait for an answer of their own now: two that echo each other's echoes would never end. */
-const asking = new Set<UdpSocket>();
+const awaitingReply = new Set<UdpSocket>();
 
 /** An ordinary server of datagrams that notes them, and echoes, or says whom it sees. */
-function echoDatagrams({ port, address = "::" }: Order): Promise<unknown> {
+function echoDatagrams({ port, address = "::" }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   socket.on("message", (bytes, from) => {
-    if (asking.has(socket)) return;
+    if (awaitingReply.has(socket)) return;
     note(`udp ${port}`);
-    const isAskedWho = bytes.toString() === "who";
-    socket.send(isAskedWho ? from.address : bytes, from.port, from.address);
+    const wantsAddress = bytes.toString() === "who";
+    socket.send(wantsAddress ? from.address : bytes, from.port, from.address);
   });
-  held.set(`udp ${port}`, socket);
+  sockets.set(`udp ${port}`, socket);
   return new Promise((resolve) => {
     socket.on("error", (error) => resolve(error.message));
     socket.bind(port as number, address as string, () => {
@@ -236,10 +242,10 @@ function echoDatagrams({ port, address = "::" }: Order): Promise<unknown> {
 }
 
 /** As servers of DTLS and QUIC have one for each client: at the server's port, connected to the client. */
-function openSession({ address, port, to, toPort }: Order): Promise<unknown> {
+function openSession({ address, port, to, toPort }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   socket.on("message", () => note(`session ${address}`));
-  held.set("session", socket);
+  sockets.set("session", socket);
   return new Promise((resolve) => {
     socket.on("error", (error) => resolve(error.message));
     socket.bind(port as number, address as string, () =>
@@ -248,32 +254,32 @@ function openSession({ address, port, to, toPort }: Order): Promise<unknown> {
   });
 }
 
-function endSession({ address }: Order): string {
-  (held.get("session") as UdpSocket).close();
+function endSession({ address }: Command): string {
+  (sockets.get("session") as UdpSocket).close();
   return `ended, ${seen[`session ${address}`] ?? 0} heard`;
 }
 
 /** One datagram there and back within half a second; `by` names a server's socket to send from. Unless `by` is given it is a connected
  *  socket, so an answer from elsewhere is not heard. */
-function datagram({ address, port, text, by }: Order): Promise<unknown> {
+function datagram({ address, port, text, by }: Command): Promise<unknown> {
   const isIpv6 = (address as string).includes(":");
-  const known = held.get(by as string) as UdpSocket | undefined;
+  const known = sockets.get(by as string) as UdpSocket | undefined;
   return new Promise((resolve) => {
     const socket = known ?? createSocket(isIpv6 ? "udp6" : "udp4");
     const end = (outcome: string): void => {
       clearTimeout(timer);
       if (known === undefined) socket.close();
-      asking.delete(socket);
+      awaitingReply.delete(socket);
       resolve(outcome);
     };
-    const timer = setTimeout(() => end("silence"), ANSWER_MS);
-    const answered = (bytes: Buffer, from: { address: string; port: number }): void =>
+    const timer = setTimeout(() => end("silence"), REPLY_TIMEOUT_MS);
+    const onReply = (bytes: Buffer, from: { address: string; port: number }): void =>
       end(isFrom(from) ? bytes.toString() : `answered by ${from.address} port ${from.port}`);
     const isFrom = (from: { address: string; port: number }): boolean =>
       from.port === port && from.address.replace(/^::ffff:/, "") === address;
-    socket.once("message", answered);
+    socket.once("message", onReply);
     if (known !== undefined) {
-      asking.add(socket);
+      awaitingReply.add(socket);
       socket.send(
         text as string,
         port as number,
@@ -287,14 +293,14 @@ function datagram({ address, port, text, by }: Order): Promise<unknown> {
 }
 
 /** One datagram to everybody on a network: a broadcast or multicast address. No answer is awaited. */
-function shout({ address, port, text }: Order): Promise<unknown> {
+function shout({ address, port, text }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   return new Promise((resolve) => {
     socket.bind(() => {
       socket.setBroadcast(true);
       socket.send(text as string, port as number, address as string, (error) => {
         // An echo to a closed socket causes an ICMP error, and Bun then fails the server's next send.
-        setTimeout(() => socket.close(), ANSWER_MS);
+        setTimeout(() => socket.close(), REPLY_TIMEOUT_MS);
         resolve(error?.message ?? "sent");
       });
     });
@@ -302,7 +308,7 @@ function shout({ address, port, text }: Order): Promise<unknown> {
 }
 
 /** An ordinary server that notes what it reads, and echoes. */
-function listenPlain({ address, port }: Order): Promise<unknown> {
+function listenPlain({ address, port }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const server = createServer((socket) => {
       note(`accepted ${port}`);
@@ -332,7 +338,7 @@ function dialOnce(address: string, port: number): Promise<string> {
 }
 
 /** Connects, sends and closes at once, many times; counts the outcomes. */
-async function dial({ address, port, times = 1 }: Order): Promise<unknown> {
+async function dial({ address, port, times = 1 }: Command): Promise<unknown> {
   const outcomes: Record<string, number> = {};
   const one = async (): Promise<void> => {
     const outcome = await dialOnce(address as string, port as number);
@@ -345,19 +351,19 @@ async function dial({ address, port, times = 1 }: Order): Promise<unknown> {
 }
 
 /** A session that stays, as SSH does. `from`: its own port. */
-function hold({ name, address, port, from }: Order): Promise<unknown> {
+function hold({ name, address, port, from }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const ends = { port: port as number, host: address as string };
     const options = from === undefined ? ends : { ...ends, localPort: from as number };
     const socket = connect(options, () => resolve("connected"));
     socket.on("error", (error) => resolve(error.message));
-    held.set(name as string, socket);
+    sockets.set(name as string, socket);
   });
 }
 
 /** Both directions of the held session, within a second. */
-function exchange({ name, text }: Order): Promise<unknown> {
-  const socket = held.get(name as string) as Socket;
+function exchange({ name, text }: Command): Promise<unknown> {
+  const socket = sockets.get(name as string) as Socket;
   return new Promise((resolve) => {
     const timer = setTimeout(() => resolve("silence"), 1_000);
     socket.once("data", (data) => {
@@ -368,7 +374,7 @@ function exchange({ name, text }: Order): Promise<unknown> {
   });
 }
 
-const answerOf = (message: Uint8Array): string => {
+const firstRecordOf = (message: Uint8Array): string => {
   const packet = decode(Buffer.from(message));
   const first = packet.answers?.[0];
   return first !== undefined && "data" in first
@@ -383,12 +389,12 @@ function query({
   question,
   type = "A",
   withinMs = 700,
-}: Order): Promise<unknown> {
+}: Command): Promise<unknown> {
   const isIpv6 = (server as string).includes(":");
-  const known = held.get(name as string) as UdpSocket | undefined;
+  const known = sockets.get(name as string) as UdpSocket | undefined;
   return new Promise((resolve) => {
     const socket = known ?? createSocket(isIpv6 ? "udp6" : "udp4");
-    if (typeof name === "string") held.set(name, socket);
+    if (typeof name === "string") sockets.set(name, socket);
     const id = randomInt(65_536);
     const end = (outcome: string): void => {
       clearTimeout(timer);
@@ -401,7 +407,7 @@ function query({
     const timer = setTimeout(() => end("silence"), withinMs as number);
     socket.on("message", (message, from) => {
       if (message.readUInt16BE(0) === id)
-        end(from.address === server ? answerOf(message) : `answered by ${from.address}`);
+        end(from.address === server ? firstRecordOf(message) : `answered by ${from.address}`);
     });
     socket.on("error", (error: NodeJS.ErrnoException) => end(error.code ?? "error"));
     const message = encode({
@@ -415,7 +421,7 @@ function query({
   });
 }
 
-function queryTcp({ server, question, type = "A" }: Order): Promise<unknown> {
+function queryTcp({ server, question, type = "A" }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const socket = connect(53, server as string);
     let got = Buffer.alloc(0);
@@ -434,7 +440,7 @@ function queryTcp({ server, question, type = "A" }: Order): Promise<unknown> {
       got = Buffer.concat([got, data]);
       if (got.length < 2 || got.length < 2 + got.readUInt16BE(0)) return;
       clearTimeout(timer);
-      resolve(answerOf(got.subarray(2)));
+      resolve(firstRecordOf(got.subarray(2)));
       socket.destroy();
     });
     socket.on("error", (error: NodeJS.ErrnoException) => resolve(error.code ?? "error"));
@@ -442,7 +448,7 @@ function queryTcp({ server, question, type = "A" }: Order): Promise<unknown> {
 }
 
 /** The world's resolver: every name is `data`, over UDP and TCP. */
-async function resolver({ addresses, data }: Order): Promise<unknown> {
+async function resolver({ addresses, data }: Command): Promise<unknown> {
   const reply = (message: Buffer): Buffer => {
     const { id, questions } = decode(message);
     const name = questions?.[0]?.name ?? "";
@@ -461,9 +467,9 @@ async function resolver({ addresses, data }: Order): Promise<unknown> {
     await new Promise<void>((resolve) => udp.bind(53, address, () => resolve()));
     const tcp = createServer((socket) => {
       socket.on("data", (bytes: Buffer) => {
-        const answer = reply(bytes.subarray(2));
+        const response = reply(bytes.subarray(2));
         socket.write(
-          Buffer.concat([Buffer.from([answer.length >> 8, answer.length & 255]), answer]),
+          Buffer.concat([Buffer.from([response.length >> 8, response.length & 255]), response]),
         );
       });
       socket.on("error", () => {});
@@ -474,12 +480,12 @@ async function resolver({ addresses, data }: Order): Promise<unknown> {
 }
 
 /** The agent's resolver, wired as the agent wires it. */
-async function capture({ backend, resolvers, vip4, vip6 }: Order): Promise<unknown> {
+async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unknown> {
   const own = await ourLoop();
   const scratch = { bytes: own.arena.bytes, start: 0, end: 0 };
   const network = { scratch, dial: dialPlain(own) };
-  const names = new NameServer(
-    { standIns: [], searchDomains: [], hasIpv6: true },
+  const names = new DnsServer(
+    { fallbackResolvers: [], searchDomains: [], hasIpv6: true },
     {
       resolveName: (name) =>
         name === "reviews" ? { vip4: vip4 as string, vip6: vip6 as string } : "not_ours",
@@ -493,30 +499,30 @@ async function capture({ backend, resolvers, vip4, vip6 }: Order): Promise<unkno
       },
     },
   );
-  const streams = new NameStreams({ names, timers: own.wheel, network });
+  const streams = new DnsTcpServer({ names, timers: own.wheel, network });
   for (const address of ["127.0.0.1", "::1"]) {
     const fd = openTransparent(own, address, 15_053);
     if (!fd.ok) throw new Error(fd.error);
-    answerDatagrams(own, { fd: fd.value, isIpv6: address === "::1" }, names);
+    serveDnsDatagrams(own, { fd: fd.value, isIpv6: address === "::1" }, names);
     listenOn(own, address, 15_053, {
       onAccept: (stream, original) => streams.accept(stream, original?.address),
     });
   }
   const kernel = new KernelRules();
-  const tell = (messages: Uint8Array): number => {
-    renewNames = () => void kernel.tell(messages);
-    return kernel.tell(messages);
+  const send = (messages: Uint8Array): number => {
+    renewNames = () => void kernel.send(messages);
+    return kernel.send(messages);
   };
   new DnsLease(
     { backend: backend as "nft", resolvers: resolvers as string[] },
-    { kernel: { tell }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
+    { kernel: { send }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
   ).start();
   return "capturing";
 }
 
 let renewNames = (): void => {};
 /** The longest time in which the loop did nothing else than renewing the capture of names, again and again. */
-async function longestPause({ forMs }: Order): Promise<unknown> {
+async function longestPause({ forMs }: Command): Promise<unknown> {
   const own = await ourLoop();
   const startedMs = performance.now();
   let [longest, before] = [0, startedMs];
@@ -557,25 +563,25 @@ function flushConntrack(): string {
 }
 
 /** As the agent does it. `knows`: its threads tell where their connections were going. */
-function remind({ plan, own, knows }: Order): Promise<unknown> {
+function remind({ plan, own, knows }: Command): Promise<unknown> {
   const calls = knows === true ? (redirected?.list() ?? []) : [];
-  const known = { own: own as string[], told: async () => ({ calls, isWhole: true }) };
-  return remindConntrack(new ConntrackSocket(), plan as RedirectPlan, known, hostRunner());
+  const known = { own: own as string[], redirected: async () => ({ calls, isWhole: true }) };
+  return restoreConntrackEntries(new ConntrackSocket(), plan as RedirectPlan, known, hostRunner());
 }
 
 /** From a socket that is bound to eth0: a datagram, whose answer is awaited, or a connection. */
-async function bound({ address, port, text }: Order): Promise<string> {
+async function bound({ address, port, text }: Command): Promise<string> {
   const libc = openLibc();
   const { base, bytes } = mapArena(4_096);
   const length = writeSockaddr(bytes, 0, address as string, port as number);
   const type = text === undefined ? SOCK_STREAM : SOCK_DGRAM;
   const fd = libc.socket(length === 16 ? AF_INET : AF_INET6, type | SOCK_FLAGS, 0);
-  const said = new TextEncoder().encode((text as string) ?? "");
+  const message = new TextEncoder().encode((text as string) ?? "");
   bytes.set(new TextEncoder().encode("eth0\0"), 256);
-  bytes.set(said, 512);
+  bytes.set(message, 512);
   libc.setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, base + 256, 5);
   libc.connect(fd, base, length);
-  if (text !== undefined) libc.send(fd, base + 512, said.length, 0);
+  if (text !== undefined) libc.send(fd, base + 512, message.length, 0);
   let got = -1;
   for (let waitedMs = 0; got < 0 && waitedMs < 500; waitedMs += 10) {
     await new Promise((resolve) => setTimeout(resolve, 10));
@@ -589,7 +595,7 @@ async function bound({ address, port, text }: Order): Promise<string> {
 }
 
 /** One datagram with a mark, as `mtr --mark` sends them for every user; needs CAP_NET_RAW. No answer is awaited. */
-function sendMarked({ address, port, mark }: Order): string {
+function sendMarked({ address, port, mark }: Command): string {
   const libc = openLibc();
   const { base, bytes, words } = mapArena(4_096);
   const length = writeSockaddr(bytes, 0, address as string, port as number);
@@ -603,7 +609,7 @@ function sendMarked({ address, port, mark }: Order): string {
 const SO_MARK = 36;
 const SO_BINDTODEVICE = 25;
 
-const acts: Record<string, (order: Order) => Promise<unknown> | unknown> = {
+const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
   hello: () => "hello",
   callApp,
   callAppByTcp,
@@ -647,13 +653,13 @@ const acts: Record<string, (order: Order) => Promise<unknown> | unknown> = {
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const order = JSON.parse(line) as Order;
-  let answer: unknown;
+  const command = JSON.parse(line) as Command;
+  let response: unknown;
   try {
-    answer = await acts[order.act]?.(order);
+    response = await acts[command.act]?.(command);
   } catch (error) {
-    answer = { failed: String(error) };
+    response = { failed: String(error) };
   }
-  process.stdout.write(`${JSON.stringify(answer)}\n`);
+  process.stdout.write(`${JSON.stringify(response)}\n`);
 }
 process.exit(0);

@@ -6,8 +6,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
-import type { HolderPlace } from "../../../agent/redirect/guard/owner-process.ts";
-import { PublicPlace } from "../../support/base/public-dir.ts";
+import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
+import { PublicDir } from "../../support/base/public-dir.ts";
 import { NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 export const AGENT_UID = 54_242;
@@ -67,9 +67,9 @@ export class Lab {
   readonly container: string;
   readonly runner: Runner;
   /** As in an agent's state directory. */
-  readonly guard: HolderPlace;
+  readonly guard: GuardOwnerConfig;
   readonly #actors: Actor[] = [];
-  #place: PublicPlace | undefined;
+  #files: PublicDir | undefined;
 
   private constructor(name: string) {
     this.host = `${name}h`;
@@ -112,7 +112,7 @@ export class Lab {
     }
     // The cable's carrier reaches IPv6 up to a second late, and a first packet sent before that is lost.
     const isReady = async (ns: string): Promise<boolean> => {
-      const shown = await hostRunner().run([
+      const listing = await hostRunner().run([
         "ip",
         "-n",
         ns,
@@ -124,7 +124,7 @@ export class Lab {
         "scope",
         "link",
       ]);
-      return shown.stdout.includes("inet6");
+      return listing.stdout.includes("inet6");
     };
     if (
       !(await eventually(async () => (await isReady(lab.host)) && (await isReady(lab.peer)), 5_000))
@@ -206,22 +206,22 @@ export class Lab {
     uid: number,
     caps = uid === AGENT_UID ? "+net_admin,+net_raw,+net_bind_service" : "-all",
   ): Promise<Actor> {
-    this.#place ??= new PublicPlace("im-rd");
-    const place = this.#place;
-    const program = await place.program(new URL("./actor.ts", import.meta.url).pathname);
+    this.#files ??= new PublicDir("im-rd");
+    const files = this.#files;
+    const program = await files.program(new URL("./actor.ts", import.meta.url).pathname);
     const child = spawn(
       "ip",
       [
         ...["netns", "exec", this[where]],
         ...["setpriv", `--reuid=${uid}`, `--regid=${uid}`, "--clear-groups"],
         ...(uid === 0 ? [] : [`--inh-caps=${caps}`, `--ambient-caps=${caps}`]),
-        ...[place.runtime, program],
+        ...[files.runtime, program],
       ],
-      { stdio: ["pipe", "pipe", "inherit"], cwd: place.directory },
+      { stdio: ["pipe", "pipe", "inherit"], cwd: files.directory },
     );
     const actor = new Actor(child);
     this.#actors.push(actor);
-    await actor.ask({ act: "hello" });
+    await actor.send({ act: "hello" });
     return actor;
   }
 
@@ -230,21 +230,21 @@ export class Lab {
   }
 
   /** Processes that hold the guard. */
-  async holders(): Promise<readonly number[]> {
+  async guardPids(): Promise<readonly number[]> {
     const listed = await hostRunner().run(["ip", "netns", "pids", this.host]);
     return listed.stdout
       .split("\n")
-      .filter((pid) => pid !== "" && isHolder(pid))
+      .filter((pid) => pid !== "" && isGuardProcess(pid))
       .map(Number);
   }
 
-  async holdersEnded(): Promise<void> {
-    const isOver = async (): Promise<boolean> => (await this.holders()).length === 0;
+  async untilGuardExited(): Promise<void> {
+    const isOver = async (): Promise<boolean> => (await this.guardPids()).length === 0;
     if (!(await eventually(isOver, 2_000))) throw new Error("what holds the guard did not end");
   }
 
   /** Legacy tables cannot be unmade once any program has looked at them: look before the first dump. */
-  async lookAtLegacyTables(): Promise<void> {
+  async createLegacyTables(): Promise<void> {
     for (const program of ["iptables-legacy", "ip6tables-legacy"])
       for (const table of ["raw", "nat", "mangle", "filter"])
         await this.runner.run([program, "-t", table, "-nL"]);
@@ -271,11 +271,11 @@ export class Lab {
     await Promise.all(this.#actors.map((actor) => actor.ended));
     for (const ns of [this.host, this.peer, this.container]) removeNamespace(ns);
     rmSync(dirname(this.guard.path), { recursive: true, force: true });
-    this.#place?.remove();
+    this.#files?.remove();
   }
 }
 
-function isHolder(pid: string): boolean {
+function isGuardProcess(pid: string): boolean {
   try {
     return readFileSync(`/proc/${pid}/cmdline`, "utf8") === "nft\0-i\0";
   } catch {
@@ -298,7 +298,7 @@ async function must(argv: readonly string[], input?: string): Promise<void> {
 /** A process that does what it is told, one line of JSON at a time; see actor.ts. */
 export class Actor {
   readonly #child: ChildProcess;
-  readonly #waiting: ((answer: unknown) => void)[] = [];
+  readonly #waiting: ((result: unknown) => void)[] = [];
   readonly ended: Promise<void>;
 
   constructor(child: ChildProcess) {
@@ -317,10 +317,10 @@ export class Actor {
     return this.#child.pid;
   }
 
-  ask<T>(order: Record<string, unknown>): Promise<T> {
+  send<T>(command: Record<string, unknown>): Promise<T> {
     return new Promise((resolve) => {
-      this.#waiting.push(resolve as (answer: unknown) => void);
-      this.#child.stdin?.write(`${JSON.stringify(order)}\n`);
+      this.#waiting.push(resolve as (result: unknown) => void);
+      this.#child.stdin?.write(`${JSON.stringify(command)}\n`);
     });
   }
 

@@ -5,7 +5,7 @@ import { AGENT_UID, HOST } from "./lab.ts";
 
 export const REVIEWS_UID = 54_301;
 export const RATINGS_UID = 54_302;
-export const STRANGER_UID = 54_399;
+export const UNMANAGED_UID = 54_399;
 export const APP_PORT = 9_080;
 export const VIP4 = "240.240.0.1";
 export const VIP6 = "2001:2::1";

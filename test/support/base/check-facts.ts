@@ -83,12 +83,12 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
     ...{ release: "6.1.0-28-amd64", hasIpv6: true, uringDisabled: 0, synCookies: 1 },
     isSelinuxEnforcing: false,
     ...{ portRange: [32_768, 60_999], reservedPorts: "" },
-    conntrack: { count: 100, max: 262_144, dropped: 0, forgotten: 0 },
+    conntrack: { count: 100, max: 262_144, dropped: 0, evicted: 0 },
   },
   processes: [
-    { pid: 1, uid: 0, name: "systemd", words: ["/sbin/init"] },
-    { pid: 90, uid: 998, name: "chronyd", words: ["/usr/sbin/chronyd"] },
-    { ...AGENT, name: "meshctl", words: ["/usr/local/bin/meshctl", "agent"] },
+    { pid: 1, uid: 0, name: "systemd", args: ["/sbin/init"] },
+    { pid: 90, uid: 998, name: "chronyd", args: ["/usr/sbin/chronyd"] },
+    { ...AGENT, name: "meshctl", args: ["/usr/local/bin/meshctl", "agent"] },
   ],
   sockets: [
     ...[15_001, 15_006, 15_007, 15_008, 15_020, 15_053, 15_101, 15_946].map((port) =>
@@ -133,14 +133,14 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
     ...{ resolvers: ["10.0.0.1"], refusal: undefined, byResolved: undefined },
     mesh: {
       ...{ name: "reviews.default.mesh", expected: "240.240.0.2" },
-      answered: { is: "answer", code: "NOERROR", addresses: ["240.240.0.2"] },
+      result: { is: "answer", code: "NOERROR", addresses: ["240.240.0.2"] },
     },
-    outside: [{ resolver: "10.0.0.1", answered: { is: "answer", code: "NOERROR", addresses: [] } }],
+    external: [{ resolver: "10.0.0.1", result: { is: "answer", code: "NOERROR", addresses: [] } }],
   },
   gateways: [],
   firewall: { ok: true, value: { iptables: [], nft: [] } },
   redirect: { ok: true, value: { is: "done", text: "the host is as planned" } },
-  trial: undefined,
+  dryRun: undefined,
   ...more,
 });
 
@@ -157,6 +157,6 @@ export const bareFacts = (more: Partial<Facts> = {}): Facts =>
     },
     names: { ...healthyFacts().names, mesh: undefined },
     redirect: undefined,
-    trial: { ok: true, value: { is: "works", backend: "nft" } },
+    dryRun: { ok: true, value: { is: "works", backend: "nft" } },
     ...more,
   });

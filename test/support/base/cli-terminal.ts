@@ -4,7 +4,7 @@ import type { Terminal } from "../../../cli/base/terminal.ts";
 import type { Programs } from "../../../cli/options/programs.ts";
 import { runCli } from "../../../cli/run.ts";
 
-export interface Ran {
+export interface CliResult {
   readonly exitCode: number;
   readonly out: string;
   readonly err: string;
@@ -26,22 +26,22 @@ const NO_PROGRAMS: Programs = {
 };
 
 export async function meshctl(
-  words: readonly string[],
+  args: readonly string[],
   {
     env = {},
     stdin = "",
     programs = {},
     isColour = false,
-    person,
+    user,
   }: {
     env?: Record<string, string>;
     stdin?: string;
     programs?: Partial<Programs>;
     isColour?: boolean;
     /** Acts at a prompt and in place of each sleep. `printed`: standard error so far. */
-    person?: { type(printed: string): Promise<string>; wait(printed: string): Promise<void> };
+    user?: { type(printed: string): Promise<string>; wait(printed: string): Promise<void> };
   } = {},
-): Promise<Ran> {
+): Promise<CliResult> {
   const lines: Record<"out" | "err", string[]> = { out: [], err: [] };
   const terminal: Terminal = {
     out: (text) => void lines.out.push(text),
@@ -49,11 +49,11 @@ export async function meshctl(
     isColour,
     env,
     readStdin: () => Promise.resolve(stdin),
-    readSecret: () => person?.type(lines.err.join("\n")) ?? Promise.resolve(stdin),
+    readSecret: () => user?.type(lines.err.join("\n")) ?? Promise.resolve(stdin),
     nowMs: () => Date.now(),
     sleep: (ms) =>
-      person?.wait(lines.err.join("\n")) ?? new Promise((resolve) => setTimeout(resolve, ms)),
+      user?.wait(lines.err.join("\n")) ?? new Promise((resolve) => setTimeout(resolve, ms)),
   };
-  const exitCode = await runCli(words, terminal, { ...NO_PROGRAMS, ...programs });
+  const exitCode = await runCli(args, terminal, { ...NO_PROGRAMS, ...programs });
   return { exitCode, out: lines.out.join("\n"), err: lines.err.join("\n") };
 }

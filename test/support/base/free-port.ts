@@ -12,11 +12,11 @@ const given = new Set<number>();
 
 /** A port that is free for TCP and UDP on all addresses, and that the kernel gives to no other socket. Throws if there is none. */
 export async function freePort(): Promise<number> {
-  const kernelsFirst = Number.parseInt(
+  const ephemeralFirst = Number.parseInt(
     readFileSync("/proc/sys/net/ipv4/ip_local_port_range", "latin1"),
     10,
   );
-  const end = kernelsFirst > FIRST ? kernelsFirst : 65_536; // on some hosts the kernel's range leaves no room
+  const end = ephemeralFirst > FIRST ? ephemeralFirst : 65_536; // on some hosts the kernel's range leaves no room
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const port = FIRST + Math.floor(Math.random() * (end - FIRST));
     if (given.has(port)) continue;

@@ -4,7 +4,7 @@ import { chmodSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-export class PublicPlace {
+export class PublicDir {
   readonly directory: string;
   /** The JavaScript runtime. */
   readonly runtime: string;

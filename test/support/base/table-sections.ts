@@ -3,7 +3,7 @@
 /** Cells by the name of their column. */
 export type Row = Readonly<Record<string, string>>;
 
-export interface PlacedRow {
+export interface TableRow {
   readonly section: string;
   /** The last block before it. */
   readonly yaml: string;
@@ -11,7 +11,7 @@ export interface PlacedRow {
   readonly row: Row;
 }
 
-export function readRows(text: string): PlacedRow[] {
+export function readRows(text: string): TableRow[] {
   const reader = new TableReader();
   text.split("\n").forEach((line, i) => {
     reader.read(line, i + 1);
@@ -20,7 +20,7 @@ export function readRows(text: string): PlacedRow[] {
 }
 
 class TableReader {
-  readonly rows: PlacedRow[] = [];
+  readonly rows: TableRow[] = [];
   #section = "";
   #yaml = "";
   #isYaml = false;

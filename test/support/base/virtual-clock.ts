@@ -4,7 +4,7 @@ import type { TimerWheel } from "../../../agent/base/timer-wheel.ts";
 
 interface Task extends Timer {
   readonly atMs: number;
-  readonly turn: number;
+  readonly sequence: number;
   run: (() => void) | undefined;
 }
 
@@ -14,7 +14,7 @@ export class VirtualClock implements Clock, Timers {
   readonly #tasks: Task[] = [];
   readonly #wheels: TimerWheel[] = [];
   #nowMs = 1_000;
-  #turns = 0;
+  #nextSequence = 0;
 
   nowMs(): number {
     return this.#nowMs;
@@ -28,7 +28,7 @@ export class VirtualClock implements Clock, Timers {
   after(afterMs: number, task: () => void, slackMs = 0): Timer {
     const entry: Task = {
       atMs: this.#nowMs + Math.max(0, afterMs + slackMs),
-      turn: this.#turns++,
+      sequence: this.#nextSequence++,
       run: task,
       cancel() {
         this.run = undefined;
@@ -63,9 +63,9 @@ export class VirtualClock implements Clock, Timers {
   }
 
   /** Lets time pass until the claim holds; throws when it does not within `limitMs`. */
-  until(claim: () => boolean, limitMs = 60_000): void {
+  until(condition: () => boolean, limitMs = 60_000): void {
     const untilMs = this.#nowMs + limitMs;
-    while (!claim()) {
+    while (!condition()) {
       const next = Math.min(this.#nextTaskMs(), this.#nextWheelMs(untilMs));
       if (next > untilMs) throw new Error(`does not hold after ${limitMs} ms of virtual time`);
       this.#nowMs = Math.max(this.#nowMs, next);
@@ -128,4 +128,4 @@ export class VirtualClock implements Clock, Timers {
 }
 
 const before = (a: Task, b: Task): boolean =>
-  a.atMs < b.atMs || (a.atMs === b.atMs && a.turn < b.turn);
+  a.atMs < b.atMs || (a.atMs === b.atMs && a.sequence < b.sequence);

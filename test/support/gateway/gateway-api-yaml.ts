@@ -1,6 +1,6 @@
 // Resources of the Gateway API as short as tests can say them.
 import { expect } from "bun:test";
-import { EdgeWorld } from "./gateway-mesh.ts";
+import { GatewayMesh } from "./gateway-mesh.ts";
 
 export const HTTP = "[{ name: http, port: 80, protocol: HTTP }]";
 /** `more`: further fields of the spec, with a comma before them. */
@@ -31,13 +31,13 @@ export const path = (value: string, type = "PathPrefix"): string =>
 export type Rows = readonly (readonly [string, string])[];
 
 /** Services v1, v2 and v3 are there. */
-export function expectAnswers(yaml: string, rows: Rows, port = 80): EdgeWorld {
-  const world = new EdgeWorld(yaml, ["v1", "v2", "v3"]);
-  expect(rows.map(([request]) => [request, world.answer(request, port)])).toEqual(
+export function expectResponses(yaml: string, rows: Rows, port = 80): GatewayMesh {
+  const world = new GatewayMesh(yaml, ["v1", "v2", "v3"]);
+  expect(rows.map(([request]) => [request, world.response(request, port)])).toEqual(
     rows.map((row) => [...row]),
   );
   return world;
 }
 
-export const warningsOf = ({ problems }: EdgeWorld): string[] =>
+export const warningsOf = ({ problems }: GatewayMesh): string[] =>
   problems.map(({ document, path: at, reason }) => `${document}: ${at} ${reason}`);

@@ -3,17 +3,17 @@ import net from "node:net";
 import tls from "node:tls";
 import type { TestLeaf } from "../security/test-pki.ts";
 
-export interface Asking extends tls.ConnectionOptions {
+export interface GatewayRequestOptions extends tls.ConnectionOptions {
   readonly as?: TestLeaf;
   readonly to?: string;
   readonly isPlain?: boolean;
 }
 
 /** The app's response, the target of a redirect, or `refused`. `name`: of the host that is asked for. */
-export async function askEdgeAt(
+export async function requestGatewayAt(
   port: number,
   name: string,
-  { as, to, isPlain, ...options }: Asking = {},
+  { as, to, isPlain, ...options }: GatewayRequestOptions = {},
 ): Promise<string> {
   const client =
     isPlain === true

@@ -2,7 +2,7 @@
 import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { gatewayPort } from "../../../agent/policy/gateway-ports.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import type { EndTls } from "../../../agent/proxy/context/proxy-context.ts";
+import type { TerminateTls } from "../../../agent/proxy/context/proxy-context.ts";
 import { serveGateway } from "../../../agent/proxy/gateway/gateway.ts";
 import { forwardRoute, type Host, workload } from "../mesh/mesh-fixture.ts";
 
@@ -20,7 +20,7 @@ export const GATEWAY: Pick<Snapshot, "workloads" | "gateways"> = {
   ],
 };
 
-const noTls: EndTls = () => {
+const noTls: TerminateTls = () => {
   throw new Error("the port speaks no TLS");
 };
 
@@ -36,8 +36,10 @@ export function enterGateway(
     member = undefined as string | undefined,
   } = {},
 ): Stream {
-  const [near, far] = network.accept(handler, { address });
-  const place = { address: bind, port };
-  plane.acceptGateway(near, (view) => serveGateway(plane, view, { place, member }, near, endTls));
-  return far;
+  const [gatewayEnd, clientEnd] = network.accept(handler, { address });
+  const listenAddress = { address: bind, port };
+  plane.acceptGateway(gatewayEnd, (view) =>
+    serveGateway(plane, view, { listenAddress, member }, gatewayEnd, endTls),
+  );
+  return clientEnd;
 }

@@ -3,10 +3,10 @@
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { TlsTerms } from "../../../agent/base/net/tls-settings.ts";
+import type { TlsSettings } from "../../../agent/base/net/tls-settings.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { type Compiled, compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
@@ -17,7 +17,7 @@ import { enterGateway } from "./gateway-fixture.ts";
 
 const HOSTS = { edge: "10.0.0.1", apps: "10.0.0.2" };
 
-export const EDGE = `
+export const GATEWAY_WORKLOAD = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: edge, namespace: istio-system, labels: { istio: ingressgateway } }
@@ -48,11 +48,11 @@ function failIfAny(problems: readonly Problem[]): void {
   if (errors.length > 0) throw new Error(JSON.stringify(errors));
 }
 
-export class EdgeWorld {
+export class GatewayMesh {
   readonly mesh: MeshFixture;
   readonly problems: Problem[] = [];
   /** Whose TLS the agent was to end. */
-  readonly hellos: { readonly hello: Uint8Array; readonly terms: TlsTerms }[] = [];
+  readonly hellos: { readonly hello: Uint8Array; readonly terms: TlsSettings }[] = [];
   /** Of clients that are asked for one, as an element of x-forwarded-client-cert. */
   certificate: string | undefined;
   /** Requests that apps got. */
@@ -67,7 +67,7 @@ export class EdgeWorld {
   ) {
     this.mesh = new MeshFixture({ network: { latencyMs: 0 }, accessLog: "on", config });
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
-    this.use(`${EDGE}${declared.join("")}${yaml}`);
+    this.use(`${GATEWAY_WORKLOAD}${declared.join("")}${yaml}`);
     for (const { name, ports } of this.#compile("apps").workloads)
       for (const { appPort } of ports)
         this.mesh.server.network.listen(appPort, (stream) => {
@@ -108,22 +108,22 @@ export class EdgeWorld {
     const gateway = plane.view?.snapshot.gateways?.find(({ at }) => at.appPort === port);
     if (gateway === undefined) return undefined;
     const end = new TextEnd();
-    const far = enterGateway(this.mesh.client, end, {
+    const clientEnd = enterGateway(this.mesh.client, end, {
       address: from,
       port,
       bind: gateway.address,
       member,
-      endTls: (carrier, hello, terms, client) => {
+      endTls: (transport, hello, terms, client) => {
         this.hellos.push({ hello, terms });
         // What follows is what the client would have said within TLS.
-        client.proven(carrier, terms.clients && this.certificate);
+        client.onEstablished(transport, terms.clients && this.certificate);
       },
     });
-    return end.attach(far);
+    return end.attach(clientEnd);
   }
 
   /** What a client gets for `METHOD /path` and header lines, each behind a `;`. */
-  ask(request: string, port = 80, serverName?: string, waitMs = 200): string {
+  rawResponse(request: string, port = 80, serverName?: string, waitMs = 200): string {
     const [line, ...fields] = request.split(/\s*;\s*/);
     const client = this.dial(port);
     if (client === undefined) return "nobody listens";
@@ -152,15 +152,15 @@ export class EdgeWorld {
   }
 
   /** The summary of its response. */
-  answerWithin(caller: string, service: string, request: string, port = 80): string {
+  responseWithin(caller: string, service: string, request: string, port = 80): string {
     const [line, ...fields] = request.split(/\s*;\s*/);
     const client = this.dialWithin(caller, service, port);
     return summaryOf(this.#exchange(client, `${line} HTTP/1.1`, fields));
   }
 
   /** The status, then who answered or where the client is sent: `200 web`, `301 https://a/b`. */
-  answer(request: string, port = 80, serverName?: string, waitMs?: number): string {
-    return summaryOf(this.ask(request, port, serverName, waitMs));
+  response(request: string, port = 80, serverName?: string, waitMs?: number): string {
+    return summaryOf(this.rawResponse(request, port, serverName, waitMs));
   }
 }
 
@@ -196,8 +196,8 @@ export function compileFor(
     host: { name: host, addresses: [hostAddresses[host] ?? ""] },
     resources,
     ...catalog.value,
-    slots: new SlotBook(0, 1_000).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(0, 1_000).draft(),
+    ports: new PortAllocator().draft(),
   });
   failIfAny(problems);
   return { snapshot, problems };
@@ -208,6 +208,6 @@ function summaryOf(text: string): string {
   const [head = "", body = ""] = text.split("\r\n\r\n");
   const status = head.slice(9, 12);
   const location = /\r\nlocation: (.*)/i.exec(head)?.[1];
-  const who = status === "200" ? (body.split("\n")[0] ?? "") : location;
-  return [status, who].filter(Boolean).join(" ");
+  const detail = status === "200" ? (body.split("\n")[0] ?? "") : location;
+  return [status, detail].filter(Boolean).join(" ");
 }

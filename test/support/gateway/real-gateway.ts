@@ -6,26 +6,26 @@ import { Loop } from "../../../agent/os/loop/loop.ts";
 import { ListenerStore } from "../../../agent/os/tcp/listener-store.ts";
 import { ThreadGateways } from "../../../agent/thread/gateways.ts";
 import { type RealPlane, realPlane } from "../mesh/real-proxy.ts";
-import { type TestAuthority, testAuthority } from "../security/test-pki.ts";
-import { keepCredential } from "./credential-files.ts";
-import { compileFor, EDGE, readAll } from "./gateway-mesh.ts";
+import { type TestCa, testCa } from "../security/test-pki.ts";
+import { writeCredential } from "./credential-files.ts";
+import { compileFor, GATEWAY_WORKLOAD, readAll } from "./gateway-mesh.ts";
 
 const HOST = "edge";
 
-export class RealEdge {
+export class RealGateway {
   readonly bugs: unknown[] = [];
   /** Lines of the access log, parsed. */
   readonly records: Record<string, unknown>[] = [];
   /** Its certificate is what clients have to trust. */
-  readonly authority: TestAuthority;
+  readonly ca: TestCa;
   readonly directory = mkdtempSync(`${tmpdir()}/ironmesh-edge-`);
   readonly #loop = new Loop();
   readonly #real: RealPlane;
   readonly #gateways: ThreadGateways;
 
-  private constructor(authority: TestAuthority) {
-    this.authority = authority;
-    writeFileSync(this.authorityFile, authority.pem);
+  private constructor(ca: TestCa) {
+    this.ca = ca;
+    writeFileSync(this.caFile, ca.pem);
     const bug = (error: unknown): void => void this.bugs.push(error);
     this.#real = realPlane(
       this.#loop,
@@ -39,22 +39,22 @@ export class RealEdge {
     );
     this.#gateways = new ThreadGateways({
       loop: this.#loop,
-      store: new ListenerStore({ thread: 0, notifySocket: undefined, kept: [] }, this.#loop),
+      store: new ListenerStore({ thread: 0, notifySocket: undefined, stored: [] }, this.#loop),
       plane: this.#real.plane,
       log: SILENT_LOG,
       listensIpv6: true,
-      credentialPlaces: [this.directory],
+      credentialDirs: [this.directory],
       fail: bug,
     });
   }
 
-  static async start(): Promise<RealEdge> {
-    const edge = new RealEdge(await testAuthority());
-    await edge.#loop.start();
-    return edge;
+  static async start(): Promise<RealGateway> {
+    const gateway = new RealGateway(await testCa());
+    await gateway.#loop.start();
+    return gateway;
   }
 
-  get authorityFile(): string {
+  get caFile(): string {
     return `${this.directory}/authority.pem`;
   }
   get openConnections(): number {
@@ -62,19 +62,23 @@ export class RealEdge {
   }
 
   /** A credential that Gateways can name. */
-  keep(name: string, ...hosts: readonly string[]): Promise<void> {
-    return keepCredential(this.directory, name, this.authority, hosts);
+  addCredential(name: string, ...hosts: readonly string[]): Promise<void> {
+    return writeCredential(this.directory, name, this.ca, hosts);
   }
 
   /** Serves these resources, besides the Workload of the gateway. */
   use(yaml: string, changeOf = (text: string): string => text): void {
-    const { snapshot } = compileFor(HOST, { [HOST]: "127.0.0.1" }, readAll(changeOf(EDGE) + yaml));
+    const { snapshot } = compileFor(
+      HOST,
+      { [HOST]: "127.0.0.1" },
+      readAll(changeOf(GATEWAY_WORKLOAD) + yaml),
+    );
     this.#real.plane.swap(snapshot);
-    this.#gateways.follow(snapshot.gateways ?? []);
+    this.#gateways.update(snapshot.gateways ?? []);
   }
 
   /** A port of loopback that stands for this one of the host, as the redirect leads callers from elsewhere, or its own programs. */
-  leadingTo(port: number, side: "inbound" | "outbound" = "inbound"): number {
+  redirectedFrom(port: number, side: "inbound" | "outbound" = "inbound"): number {
     return this.#real.listen(side, { address: "127.0.0.1", port });
   }
 

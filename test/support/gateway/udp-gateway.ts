@@ -2,7 +2,7 @@
 import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
 import { captured, MemoryCable, MemoryDatagrams } from "../network/memory-datagrams.ts";
-import { EDGE, EdgeWorld } from "./gateway-mesh.ts";
+import { GATEWAY_WORKLOAD, GatewayMesh } from "./gateway-mesh.ts";
 
 /** Services `one`, `two` and `three` with UDP port 53. */
 const APPS = ["one", "two", "three"];
@@ -21,23 +21,23 @@ spec:
 `,
 ).join("");
 
-export class UdpEdge {
-  readonly world: EdgeWorld;
-  readonly #edge: UdpPlane;
+export class UdpGateway {
+  readonly world: GatewayMesh;
+  readonly #gateway: UdpPlane;
   readonly #apps: UdpPlane;
-  readonly #atEdge: MemoryDatagrams;
-  #answers: string[] = [];
+  readonly #atGateway: MemoryDatagrams;
+  #replies: string[] = [];
   /** From where apps were asked: another port is another flow. */
   readonly callers = new Set<string>();
 
   constructor(yaml: string, bounds: Partial<UdpBounds> = {}) {
-    this.world = new EdgeWorld(SERVERS + yaml, []);
+    this.world = new GatewayMesh(SERVERS + yaml, []);
     const { client, server, clock } = this.world.mesh;
     const cable = new MemoryCable(clock);
     const planeOf = ({ plane }: typeof client, datagrams: MemoryDatagrams): UdpPlane =>
       new UdpPlane({ meshPort: 15_008, bounds: { ...UDP_BOUNDS, ...bounds } }, plane, datagrams);
-    this.#atEdge = new MemoryDatagrams(cable, "10.0.0.1");
-    this.#edge = planeOf(client, this.#atEdge);
+    this.#atGateway = new MemoryDatagrams(cable, "10.0.0.1");
+    this.#gateway = planeOf(client, this.#atGateway);
     this.#apps = planeOf(server, new MemoryDatagrams(cable, "10.0.0.2"));
     server.network.listenMesh(15_008, {
       accept: (stream) => this.#apps.acceptMesh(stream),
@@ -58,29 +58,29 @@ export class UdpEdge {
   }
 
   /** Replaces all resources but those of the apps. */
-  use(yaml: string, edge = EDGE): void {
-    this.world.use(edge + SERVERS + yaml);
-    this.#edge.swap();
+  use(yaml: string, gatewayWorkload = GATEWAY_WORKLOAD): void {
+    this.world.use(gatewayWorkload + SERVERS + yaml);
+    this.#gateway.swap();
     this.#apps.swap();
   }
 
   /** A client's answers, each as `ASKED ANSWER`. */
-  ask(port: number, { from = "198.51.100.7", fromPort = 4_000, at = "10.0.0.1" } = {}): string {
+  send(port: number, { from = "198.51.100.7", fromPort = 4_000, at = "10.0.0.1" } = {}): string {
     const datagram = captured({ address: from, port: fromPort }, { address: at, port }, "who?");
-    this.#answers = [];
-    this.#edge.takeAsked({
+    this.#replies = [];
+    this.#gateway.takeGateway({
       ...datagram,
-      answerer: () => ({
+      replySender: () => ({
         send: (bytes, start, end) => {
           const text = new TextDecoder().decode(bytes.subarray(start, end));
-          this.#answers.push(`${from}:${fromPort} ${at}:${port} ${text}`);
+          this.#replies.push(`${from}:${fromPort} ${at}:${port} ${text}`);
           return true;
         },
       }),
     });
     this.pass(50);
     const way = `${from}:${fromPort} ${at}:${port} `;
-    return this.#answers.map((one) => one.replace(way, "")).join() || "nothing";
+    return this.#replies.map((one) => one.replace(way, "")).join() || "nothing";
   }
 
   pass(ms: number): void {

@@ -14,7 +14,7 @@ import {
 } from "node:fs";
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { PublicPlace } from "../base/public-dir.ts";
+import { PublicDir } from "../base/public-dir.ts";
 import { NEEDS_PRIVILEGES } from "../base/skip.ts";
 import { Remote } from "./remote.ts";
 
@@ -47,7 +47,7 @@ export interface As {
 let labs = 0;
 
 export class Hosts {
-  readonly place: PublicPlace;
+  readonly publicDir: PublicDir;
   readonly #name: string;
   readonly #children: ChildProcess[] = [];
   /** `ip netns exec` hides the machine's cgroups. This shell command mounts some for each program that starts from now on. */
@@ -55,7 +55,7 @@ export class Hosts {
 
   private constructor(name: string) {
     this.#name = name;
-    this.place = new PublicPlace(name);
+    this.publicDir = new PublicDir(name);
   }
 
   static async up(): Promise<Hosts> {
@@ -67,7 +67,7 @@ export class Hosts {
   }
 
   get directory(): string {
-    return this.place.directory;
+    return this.publicDir.directory;
   }
   namespaceOf(host: HostName): string {
     return `${this.#name}-${host}`;
@@ -129,7 +129,7 @@ export class Hosts {
     for (const child of this.#children) child.kill("SIGKILL");
     await Promise.all(ended);
     for (const host of HOST_NAMES) removeNamespace(this.namespaceOf(host));
-    this.place.remove();
+    this.publicDir.remove();
   }
 
   #start(
@@ -219,12 +219,12 @@ export const PATIENCE = Number(process.env["IRONMESH_PATIENCE"] ?? 1);
 
 export async function eventually<T>(
   what: string,
-  look: () => Promise<T | undefined | false> | T | undefined | false,
+  poll: () => Promise<T | undefined | false> | T | undefined | false,
   withinMs = 10_000,
 ): Promise<T> {
   const deadline = performance.now() + withinMs * PATIENCE;
   for (;;) {
-    const found = await look();
+    const found = await poll();
     if (found !== undefined && found !== false) return found;
     if (performance.now() > deadline)
       throw new Error(`not within ${withinMs * PATIENCE} ms: ${what}`);

@@ -10,7 +10,7 @@ type TitleOf = (line: string) => string | undefined;
 export class KnownDifferences {
   readonly #path: string;
   readonly #usual: string | undefined;
-  readonly #told = new Set<string>();
+  readonly #reported = new Set<string>();
 
   /** `usual`: another list that holds here too, but for what the own one says otherwise. */
   constructor(path: string, usual?: string) {
@@ -20,12 +20,12 @@ export class KnownDifferences {
 
   /** What is new at this moment, and what the lists have of it. */
   at(moment: string, lines: readonly string[], titleOf: TitleOf = (line) => line) {
-    const found = lines.filter((line) => !this.#told.has(line));
-    for (const line of found) this.#told.add(line);
-    const isAsked = (line: string): boolean => titleOf(line) !== undefined;
-    const usual = (read(this.#usual).get(moment) ?? []).filter(isAsked);
+    const found = lines.filter((line) => !this.#reported.has(line));
+    for (const line of found) this.#reported.add(line);
+    const isChecked = (line: string): boolean => titleOf(line) !== undefined;
+    const usual = (read(this.#usual).get(moment) ?? []).filter(isChecked);
     if (process.env["UPDATE"] !== undefined) this.#update(moment, found, usual, titleOf);
-    const own = (read(this.#path).get(moment) ?? []).filter(isAsked);
+    const own = (read(this.#path).get(moment) ?? []).filter(isChecked);
     const titles = new Set(own.map(titleOf));
     const known = [
       ...usual.filter((line) => !titles.has(titleOf(line))),

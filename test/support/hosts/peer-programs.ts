@@ -22,9 +22,9 @@ export class PeerPrograms {
             .map((name) => `${root}/${directory}/${name}`)
         : [],
     );
-    const places = [POSTGRES_BIN, "usr/bin", "usr/sbin"].map((place) => `${root}/${place}`);
+    const binDirs = [POSTGRES_BIN, "usr/bin", "usr/sbin"].map((dir) => `${root}/${dir}`);
     this.env = {
-      PATH: [...places, process.env["PATH"] ?? "/usr/bin"].join(":"),
+      PATH: [...binDirs, process.env["PATH"] ?? "/usr/bin"].join(":"),
       LD_LIBRARY_PATH: libraries.join(":"),
       LC_ALL: "C.UTF-8",
     };

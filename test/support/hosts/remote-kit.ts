@@ -56,7 +56,7 @@ function converse(options: ConverseOptions): Promise<Conversation> {
 }
 
 const udpSockets = new Map<string, UdpSocket>();
-let lastQuestion = 0;
+let lastQueryId = 0;
 
 /** Asks for a name's IPv4 address; `socket` names one that is kept and used again. The address, or how it went. */
 function query(
@@ -65,20 +65,20 @@ function query(
   socketName?: string,
   withinMs = 1_000,
 ): Promise<string> {
-  lastQuestion = (lastQuestion + 1) % 65_536;
-  const id = lastQuestion;
+  lastQueryId = (lastQueryId + 1) % 65_536;
+  const id = lastQueryId;
   const socket = udpSockets.get(socketName ?? "") ?? createSocket("udp4");
   if (socketName !== undefined && !udpSockets.has(socketName)) {
     socket.on("error", () => {}); // also between two questions
     udpSockets.set(socketName, socket);
   }
   return new Promise((resolve) => {
-    const over = (answer: string): void => {
+    const over = (result: string): void => {
       clearTimeout(timer);
       socket.off("message", read);
       socket.off("error", failed);
       if (socketName === undefined) socket.close();
-      resolve(answer);
+      resolve(result);
     };
     const read = (bytes: Buffer): void => {
       const reply = decode(bytes);
@@ -99,7 +99,7 @@ function query(
 }
 
 /** What a name of kit.names leads to. */
-export interface NameAnswers {
+export interface NameRecords {
   readonly addresses: readonly string[];
   readonly ttl: number;
   /** The resolver says SERVFAIL instead. */
@@ -114,8 +114,8 @@ function serveNames(address: string, data: string): Promise<void> {
     const { id = 0, questions = [] } = decode(bytes);
     const [question] = questions;
     const name = question?.name.toLowerCase() ?? "";
-    const asked = `${name} ${question?.type}`;
-    kit.counts.set(asked, (kit.counts.get(asked) ?? 0) + 1);
+    const countKey = `${name} ${question?.type}`;
+    kit.counts.set(countKey, (kit.counts.get(countKey) ?? 0) + 1);
     const known =
       kit.names.get(name) ??
       (name.endsWith("example.org") ? { addresses: [data], ttl: 1 } : undefined);
@@ -145,22 +145,22 @@ async function echoDatagrams(port: number): Promise<void> {
 /** Echoes as servers of DTLS and QUIC do: the first datagram of a caller opens a socket at the same port, connected to that caller, for all others. Counts
  *  them by the socket that heard them. */
 async function serveSessions(port: number): Promise<void> {
-  const hears = (socket: UdpSocket, name: string, answer: (bytes: Buffer) => void): void => {
+  const listen = (socket: UdpSocket, name: string, reply: (bytes: Buffer) => void): void => {
     socket.on("error", (error) => kit.texts.push(error.message));
     socket.on("message", (bytes) => {
       kit.counts.set(name, (kit.counts.get(name) ?? 0) + 1);
-      answer(bytes);
+      reply(bytes);
     });
   };
   const listener = createSocket({ type: "udp6", reuseAddr: true });
   listener.on("message", (first, from) => {
     const session = createSocket({ type: "udp6", reuseAddr: true });
-    hears(session, "session", (bytes) => session.send(bytes));
+    listen(session, "session", (bytes) => session.send(bytes));
     session.bind(port, "::", () =>
       session.connect(from.port, from.address, () => session.send(first)),
     );
   });
-  hears(listener, "listener", () => {});
+  listen(listener, "listener", () => {});
   await new Promise<void>((resolve) => listener.bind(port, "::", () => resolve()));
 }
 
@@ -178,12 +178,12 @@ async function hearDatagrams(port: number): Promise<void> {
 function ask(host: string, port: number, text: string, withinMs: number): Promise<boolean> {
   const socket = createSocket(host.includes(":") ? "udp6" : "udp4");
   return new Promise((resolve) => {
-    const over = (isHeard: boolean): void => {
+    const over = (isEchoed: boolean): void => {
       clearTimeout(timer);
       socket.removeAllListeners();
       socket.on("error", () => {});
       socket.close();
-      resolve(isHeard);
+      resolve(isEchoed);
     };
     const timer = setTimeout(() => over(false), withinMs);
     socket.on("message", (bytes) => over(bytes.toString() === `heard ${text}`));
@@ -211,7 +211,7 @@ async function datagrams(options: DatagramsOptions): Promise<(number | string)[]
   const fillingOf = (length: number): number => (length * 7 + 1) & 255;
   const socket = udpSockets.get(name ?? "") ?? createSocket(host.includes(":") ? "udp6" : "udp4");
   if (name !== undefined) udpSockets.set(name, socket);
-  const answers: (number | string)[] = [];
+  const replies: (number | string)[] = [];
   let resolve: () => void = () => {};
   const promise = new Promise<void>((done) => {
     resolve = done;
@@ -219,12 +219,12 @@ async function datagrams(options: DatagramsOptions): Promise<(number | string)[]
   const read = (bytes: Buffer, from: { address: string; port: number }): void => {
     const isWhole = bytes.every((byte) => byte === fillingOf(bytes.length));
     if (from.address !== host || from.port !== port)
-      answers.push(`${bytes.length} from ${from.address}:${from.port}`);
-    else answers.push(isWhole ? bytes.length : `${bytes.length} altered`);
-    if (answers.length >= sizes.length) resolve();
+      replies.push(`${bytes.length} from ${from.address}:${from.port}`);
+    else replies.push(isWhole ? bytes.length : `${bytes.length} altered`);
+    if (replies.length >= sizes.length) resolve();
   };
   socket.on("message", read);
-  socket.on("error", (error) => answers.push(error.message));
+  socket.on("error", (error) => replies.push(error.message));
   const timer = setTimeout(resolve, withinMs);
   for (const size of sizes) {
     socket.send(Buffer.alloc(size, fillingOf(size)), port, host);
@@ -235,7 +235,7 @@ async function datagrams(options: DatagramsOptions): Promise<(number | string)[]
   socket.removeAllListeners();
   if (name === undefined) socket.close();
   else socket.on("error", () => {}); // also between two calls
-  return answers;
+  return replies;
 }
 
 const kit = {
@@ -255,7 +255,7 @@ const kit = {
   /** What outlives one function. */
   sockets: new Map<string, Socket>(),
   counts: new Map<string, number>(),
-  names: new Map<string, NameAnswers>(),
+  names: new Map<string, NameRecords>(),
   texts: [] as string[],
   sleep: (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms)),
 };
@@ -263,14 +263,14 @@ export type Kit = typeof kit;
 
 createInterface({ input: process.stdin }).on("line", async (line) => {
   const { id, source, args } = JSON.parse(line) as { id: number; source: string; args: unknown[] };
-  const answer = (reply: object): void => {
+  const respond = (reply: object): void => {
     process.stdout.write(`${JSON.stringify({ id, ...reply })}\n`);
   };
   try {
     const work = new Function(`return (${source})`)() as (k: Kit, ...a: unknown[]) => unknown;
-    answer({ value: (await work(kit, ...args)) ?? null });
+    respond({ value: (await work(kit, ...args)) ?? null });
   } catch (error) {
-    answer({ error: error instanceof Error ? (error.stack ?? error.message) : String(error) });
+    respond({ error: error instanceof Error ? (error.stack ?? error.message) : String(error) });
   }
 });
 // A connection that fails while nobody looks is found out by whoever uses it next.

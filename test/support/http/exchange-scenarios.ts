@@ -1,6 +1,6 @@
 // Every kind of exchange that a client, the agent and an app may have, small enough that each of its steps can be made to fail.
 import { endpoint, forwardRoute, service } from "../mesh/mesh-fixture.ts";
-import { type Answer, answerEach, type Hop, OK } from "./one-hop.ts";
+import { type Hop, OK, type Responder, respondEach } from "./one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const CHUNKS = "3\r\nabc\r\n0\r\nx: 1\r\n\r\n";
@@ -10,8 +10,8 @@ const head = (fields: string, method = "POST"): string =>
 
 export interface Scenario {
   /** What the client says or does, with time to be carried after each. */
-  readonly says: readonly (string | ((hop: Hop) => void))[];
-  readonly answer: () => Answer;
+  readonly clientSteps: readonly (string | ((hop: Hop) => void))[];
+  readonly makeApp: () => Responder;
   /** What the client has when nothing goes wrong. */
   readonly ends: string;
   readonly prepare?: (hop: Hop) => void;
@@ -20,7 +20,7 @@ export interface Scenario {
 
 /** Answers once the request ends so. */
 const after =
-  (end: string, text: string): Answer =>
+  (end: string, text: string): Responder =>
   (app) =>
     app.text.endsWith(end) ? app.take() && text : undefined;
 const retry = {
@@ -37,15 +37,19 @@ const withRoute = (changes: Parameters<typeof forwardRoute>[0]) => (hop: Hop) =>
   });
 
 export const SCENARIOS: Readonly<Record<string, Scenario>> = {
-  "one request after another": { says: [GET, GET], answer: () => answerEach(OK), ends: OK },
+  "one request after another": {
+    clientSteps: [GET, GET],
+    makeApp: () => respondEach(OK),
+    ends: OK,
+  },
   "pipelined requests": {
-    says: [GET + GET + GET],
-    answer: () => answerEach(OK),
+    clientSteps: [GET + GET + GET],
+    makeApp: () => respondEach(OK),
     ends: OK + OK + OK,
   },
   "a head in pieces, both ways": {
-    says: ["GET / HTTP/1.1\r\nho", "st: a\r\n\r", "\n"],
-    answer: () => (app) => {
+    clientSteps: ["GET / HTTP/1.1\r\nho", "st: a\r\n\r", "\n"],
+    makeApp: () => (app) => {
       if (!app.text.endsWith("\r\n\r\n")) return undefined;
       app.send("HTTP/1.1 200 OK\r\ncontent-le");
       return "ngth: 2\r\n\r\nok";
@@ -53,26 +57,26 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: OK,
   },
   "bodies of a given length": {
-    says: [head("content-length: 6\r\n"), "abc", "def"],
-    answer: () => after("abcdef", OK),
+    clientSteps: [head("content-length: 6\r\n"), "abc", "def"],
+    makeApp: () => after("abcdef", OK),
     ends: OK,
   },
   "chunks and trailers": {
-    says: [head("transfer-encoding: chunked\r\n"), "3\r\na", "bc\r\n0\r\nx: 1\r\n\r\n"],
-    answer: () => after(CHUNKS, `HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${CHUNKS}`),
+    clientSteps: [head("transfer-encoding: chunked\r\n"), "3\r\na", "bc\r\n0\r\nx: 1\r\n\r\n"],
+    makeApp: () => after(CHUNKS, `HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${CHUNKS}`),
     ends: CHUNKS,
   },
   "bodies larger than every buffer": {
-    says: [head(`content-length: ${LARGE.length}\r\n`) + LARGE],
-    answer: () => (app) =>
+    clientSteps: [head(`content-length: ${LARGE.length}\r\n`) + LARGE],
+    makeApp: () => (app) =>
       app.bytesReceived > LARGE.length
         ? `HTTP/1.1 200 OK\r\ncontent-length: ${LARGE.length}\r\n\r\n${LARGE}`
         : undefined,
     ends: LARGE,
   },
   "100 (Continue)": {
-    says: [head("expect: 100-continue\r\ncontent-length: 3\r\n", "PUT"), "abc"],
-    answer: () => (app) =>
+    clientSteps: [head("expect: 100-continue\r\ncontent-length: 3\r\n", "PUT"), "abc"],
+    makeApp: () => (app) =>
       app.text.endsWith("abc")
         ? OK
         : app.text.endsWith("\r\n\r\n")
@@ -81,16 +85,16 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: OK,
   },
   "an answer before the request is whole": {
-    says: [head("content-length: 1000\r\n"), "abc"],
-    answer: () => (app) =>
+    clientSteps: [head("content-length: 1000\r\n"), "abc"],
+    makeApp: () => (app) =>
       app.text.endsWith("\r\n\r\n")
         ? "HTTP/1.1 413 Large\r\ncontent-length: 3\r\n\r\nbig"
         : undefined,
     ends: "big",
   },
   "an answer until the app ends": {
-    says: [GET],
-    answer: () => (app) => {
+    clientSteps: [GET],
+    makeApp: () => (app) => {
       app.send("HTTP/1.1 200 OK\r\n\r\nall there is");
       app.end();
       return undefined;
@@ -98,13 +102,13 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: "all there is",
   },
   "chunks for a client of HTTP/1.0": {
-    says: ["GET / HTTP/1.0\r\nhost: a\r\n\r\n"],
-    answer: () => answerEach(`HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${CHUNKS}`),
+    clientSteps: ["GET / HTTP/1.0\r\nhost: a\r\n\r\n"],
+    makeApp: () => respondEach(`HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${CHUNKS}`),
     ends: "\r\n\r\nabc",
   },
   "a tunnel": {
-    says: [head("connection: upgrade\r\nupgrade: x\r\n", "GET"), "ping"],
-    answer: () => (app) =>
+    clientSteps: [head("connection: upgrade\r\nupgrade: x\r\n", "GET"), "ping"],
+    makeApp: () => (app) =>
       app.text.endsWith("ping")
         ? "pong"
         : "HTTP/1.1 101 Up\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n",
@@ -112,12 +116,12 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     isTunnel: true,
   },
   "a second try": {
-    says: [head("content-length: 3\r\n"), "abc"],
-    answer: () => {
-      let asked = 0;
+    clientSteps: [head("content-length: 3\r\n"), "abc"],
+    makeApp: () => {
+      let attempts = 0;
       return (app) =>
         app.text.endsWith("abc") && app.take()
-          ? asked++ === 0
+          ? attempts++ === 0
             ? "HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n"
             : OK
           : undefined;
@@ -126,20 +130,20 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     prepare: withRoute({ retry }),
   },
   "a request that is held back first": {
-    says: [head("content-length: 3\r\n"), "abc"],
-    answer: () => after("abc", OK),
+    clientSteps: [head("content-length: 3\r\n"), "abc"],
+    makeApp: () => after("abc", OK),
     ends: OK,
     prepare: withRoute({ fault: { delay: { percent: 100, ms: 300 }, abort: undefined } }),
   },
   "a whole request that is held back first": {
-    says: [GET, (hop) => hop.pass()],
-    answer: () => answerEach(OK),
+    clientSteps: [GET, (hop) => hop.pass()],
+    makeApp: () => respondEach(OK),
     ends: OK,
     prepare: withRoute({ fault: { delay: { percent: 100, ms: 300 }, abort: undefined } }),
   },
   "a conversation in both directions": {
-    says: [head("transfer-encoding: chunked\r\n"), "3\r\nabc\r\n", "0\r\n\r\n"],
-    answer: () => (app) => {
+    clientSteps: [head("transfer-encoding: chunked\r\n"), "3\r\nabc\r\n", "0\r\n\r\n"],
+    makeApp: () => (app) => {
       const text = app.take();
       if (text.startsWith("POST")) return "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
       return text.endsWith("abc\r\n") ? "2\r\nok\r\n" : "0\r\n\r\n";
@@ -147,28 +151,29 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
     ends: "\r\n\r\n2\r\nok\r\n0\r\n\r\n",
   },
   "an answer that its client is slow to take": {
-    says: [
+    clientSteps: [
       (hop) => {
         hop.client.stream?.pause();
-        hop.say(GET);
+        hop.send(GET);
       },
       (hop) => {
         hop.client.stream?.resume();
         hop.pass();
       },
     ],
-    answer: () =>
-      answerEach(`HTTP/1.1 200 OK\r\ncontent-length: 70000\r\n\r\n${LARGE.slice(0, 70_000)}`),
+    makeApp: () =>
+      respondEach(`HTTP/1.1 200 OK\r\ncontent-length: 70000\r\n\r\n${LARGE.slice(0, 70_000)}`),
     ends: "xxx",
   },
   "an answer that turns bad": {
-    says: [GET],
-    answer: () => answerEach("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\nx"),
+    clientSteps: [GET],
+    makeApp: () =>
+      respondEach("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\nx"),
     ends: "",
   },
   "a request that turns bad": {
-    says: [head("transfer-encoding: chunked\r\n"), "x\r\n"],
-    answer: () => () => undefined,
+    clientSteps: [head("transfer-encoding: chunked\r\n"), "x\r\n"],
+    makeApp: () => () => undefined,
     ends: "chunk_size_invalid\n",
   },
 };

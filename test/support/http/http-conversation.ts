@@ -11,13 +11,13 @@ export const ok = (body = "hello") =>
 export const status = (code: number) => `HTTP/1.1 ${code} X\r\ncontent-length: 0\r\n\r\n`;
 
 /** An app that is asked for an answer whenever something arrives. */
-export function app(mesh: MeshFixture, answer: (end: TextEnd, nth: number) => string | undefined) {
+export function app(mesh: MeshFixture, respond: (end: TextEnd, nth: number) => string | undefined) {
   const ends: TextEnd[] = [];
   mesh.server.network.listen(8080, (stream) => {
     const end = new TextEnd();
     const nth = ends.push(end.attach(stream)) - 1;
     end.onText = () => {
-      const text = answer(end, nth);
+      const text = respond(end, nth);
       if (text !== undefined) end.send(text);
     };
   });
@@ -25,13 +25,13 @@ export function app(mesh: MeshFixture, answer: (end: TextEnd, nth: number) => st
 }
 
 /** Answers each head of a request without a body. */
-export const answering = (make: (nth: number) => string) => {
-  let answered = 0;
+export const responding = (make: (nth: number) => string) => {
+  let responseCount = 0;
   return (end: TextEnd): string | undefined => {
     let text = "";
     for (let at = end.text.indexOf("\r\n\r\n"); at >= 0; at = end.text.indexOf("\r\n\r\n")) {
       end.text = end.text.slice(at + 4);
-      text += make(answered++);
+      text += make(responseCount++);
     }
     return text === "" ? undefined : text;
   };
@@ -48,7 +48,7 @@ export function dial(mesh: MeshFixture): TextEnd {
 }
 
 /** Sends one text, and says what came back. */
-export function ask(mesh: MeshFixture, text = GET, ms = 200): string {
+export function sendRequest(mesh: MeshFixture, text = GET, ms = 200): string {
   const client = dial(mesh);
   client.send(text);
   settle(mesh, ms);

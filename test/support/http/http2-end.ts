@@ -166,7 +166,7 @@ export class Http2End implements StreamHandler {
         this.credit.set(stream, (this.credit.get(stream) ?? 0) + readWord(payload, 0));
         return;
       default:
-        this.#onQuestion(kind, (flags & FLAG.ack) !== 0, payload);
+        this.#onSettingsOrPing(kind, (flags & FLAG.ack) !== 0, payload);
     }
   }
 
@@ -178,8 +178,8 @@ export class Http2End implements StreamHandler {
     if (!isLast) this.word(FRAME.windowUpdate, stream, payload.length);
   }
 
-  #onQuestion(kind: number, isAnswer: boolean, payload: Uint8Array): void {
-    if (isAnswer) this.seen.push(kind === FRAME.ping ? "PONG" : "SETTINGS ACK");
+  #onSettingsOrPing(kind: number, isAck: boolean, payload: Uint8Array): void {
+    if (isAck) this.seen.push(kind === FRAME.ping ? "PONG" : "SETTINGS ACK");
     else if (this.isPolite)
       this.frame(kind, FLAG.ack, 0, kind === FRAME.ping ? payload : undefined);
   }

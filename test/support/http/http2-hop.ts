@@ -11,9 +11,9 @@ import { type Fields, GET_FIELDS, Http2End, POST_FIELDS } from "./http2-end.ts";
 const APP = { address: "10.0.0.2", port: 8080 };
 const FROM_OUTSIDE = { address: "10.0.0.7", to: APP };
 const GET = "GET /a HTTP/1.1\r\nhost: server\r\n\r\n";
-export const ANSWER = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+export const OK_RESPONSE = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 /** What the client sees of it. */
-export const answered = (id: number): string[] => [
+export const okFrames = (id: number): string[] => [
   `HEADERS ${id} :status=200 content-length=2`,
   `DATA ${id} ok END`,
 ];
@@ -25,7 +25,7 @@ export interface HopOptions {
   readonly splits?: boolean;
   readonly config?: Partial<DataPlaneConfig>;
   /** The app answers each request that is whole. Default true: by ANSWER. */
-  readonly answers?: boolean | string;
+  readonly response?: boolean | string;
   /** What the network takes of a direction at a time. */
   readonly windowBytes?: number;
   /** Called before anybody dials. */
@@ -87,12 +87,12 @@ export class ServerHop extends Hop {
     this.mesh.server.network.listen(APP.port, (stream) => {
       const end = new TextEnd().attach(stream);
       this.apps.push(end);
-      let answeredHeads = 0;
+      let respondedHeads = 0;
       end.onText = () => {
         const heads = end.text.split(/HTTP\/1\.1\r\n/).length - 1;
-        if (options.answers === false || heads === answeredHeads || !isWhole(end.text)) return;
-        answeredHeads = heads;
-        end.send(typeof options.answers === "string" ? options.answers : ANSWER);
+        if (options.response === false || heads === respondedHeads || !isWhole(end.text)) return;
+        respondedHeads = heads;
+        end.send(typeof options.response === "string" ? options.response : OK_RESPONSE);
       };
     });
     this.client = client;
@@ -129,11 +129,11 @@ export class ServerHop extends Hop {
   expectServing(id: number): void {
     this.client.headers(id, GET_FIELDS);
     this.pass();
-    expect(this.heard()).toEqual(answered(id));
+    expect(this.received()).toEqual(okFrames(id));
   }
 
   /** What came since, content that was cut put together. */
-  heard(): string[] {
+  received(): string[] {
     const lines: string[] = [];
     for (const line of this.client.take()) {
       const last = lines.at(-1) ?? "";
@@ -194,7 +194,7 @@ export class ClientHop extends Hop {
   }
 
   /** Somebody asks; the app has it on that stream of its nth connection. */
-  ask(text = GET, nth = 0): this {
+  request(text = GET, nth = 0): this {
     this.client.send(text);
     this.pass();
     this.app(nth).take();
@@ -208,7 +208,7 @@ export class ClientHop extends Hop {
   }
 
   /** What came of the request is no answer of the app's: one of the agent's, or a cut. */
-  expectNoAnswer(): void {
+  expectNoAppResponse(): void {
     for (const status of this.statuses) expect([502, 503]).toContain(status);
     if (this.statuses.length === 0) expect(this.client.closed?.is).toBe("failed");
   }
@@ -216,7 +216,7 @@ export class ClientHop extends Hop {
   /** The next client is served, on the connection that the app has as its nth. */
   expectServing(nth: number, id: number): void {
     this.client = this.dial();
-    this.ask(GET, nth);
+    this.request(GET, nth);
     this.app(nth).headers(id, [[":status", "204"]]);
     this.pass();
     expect(this.statuses).toEqual([204]);
@@ -229,7 +229,7 @@ export class ClientHop extends Hop {
       .filter((line) => line.startsWith("GOAWAY"));
     expect(ends.map((line) => Number(line.split(" ")[2]))).toEqual([code]);
     expect(this.app().isClosed).toBe(true);
-    this.expectNoAnswer();
+    this.expectNoAppResponse();
     this.expectServing(1, 1);
     this.expectNothingLeft();
   }

@@ -11,10 +11,10 @@ const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 export type AnyHop = ServerHop | ClientHop;
 
 export interface Scenario<H extends AnyHop> {
-  readonly says: readonly ((hop: H) => void)[];
+  readonly steps: readonly ((hop: H) => void)[];
   readonly options?: HopOptions;
   /** What an app of HTTP/2 says to the nth request that is whole. */
-  readonly answer?: (app: Http2End, id: number, nth: number) => void;
+  readonly respond?: (app: Http2End, id: number, nth: number) => void;
   /** What the client has when nothing fails; default: the answer to stream 1 or 3. */
   readonly ends?: string;
   /** The app takes WebSockets. */
@@ -25,20 +25,20 @@ export interface Scenario<H extends AnyHop> {
 
 /** An app that answers as it is told. */
 export class App extends Http2End {
-  readonly #answer: (app: Http2End, id: number) => void;
+  readonly #respond: (app: Http2End, id: number) => void;
   #read = 0;
 
-  constructor(answer: (app: Http2End, id: number) => void, offersTunnels: boolean) {
+  constructor(respond: (app: Http2End, id: number) => void, offersTunnels: boolean) {
     super("server");
     if (offersTunnels) this.setting(SETTING.enableConnectProtocol, 1);
-    this.#answer = answer;
+    this.#respond = respond;
   }
 
   override onData(...event: Parameters<Http2End["onData"]>): void {
     super.onData(...event);
     for (; this.#read < this.seen.length; this.#read++) {
       const id = /^(?:HEADERS|DATA) (\d+).* END$/.exec(this.seen[this.#read] ?? "")?.[1];
-      if (id !== undefined) this.#answer(this, Number(id));
+      if (id !== undefined) this.#respond(this, Number(id));
     }
   }
 }
@@ -65,13 +65,13 @@ const TRAILERS: Fields = [["x-end", "1"]];
 
 export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   "one request after another": {
-    says: [
+    steps: [
       ({ client }) => client.headers(1, GET_FIELDS),
       ({ client }) => client.headers(3, GET_FIELDS),
     ],
   },
   "streams beside one another": {
-    says: [
+    steps: [
       ({ client }) => {
         for (const id of [1, 3, 5]) client.headers(id, GET_FIELDS);
       },
@@ -79,18 +79,18 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   },
   "content and trailers, both ways": {
     ends: "okHEADERS x=1 END",
-    says: [
+    steps: [
       ({ client }) => client.headers(1, POST_FIELDS, false),
       ({ client }) => client.data(1, "abc"),
       ({ client }) => client.headers(1, TRAILERS),
     ],
     options: {
-      answers: "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nx: 1\r\n\r\n",
+      response: "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nx: 1\r\n\r\n",
     },
   },
   "content as long as a window, both ways": {
     ends: `${LONG}${LONG} END`,
-    says: [
+    steps: [
       ({ client }) => {
         client.headers(1, POST_FIELDS, false);
         for (let at = 0; at < LONG.length; at += 15_000)
@@ -98,36 +98,36 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
         client.frame(FRAME.data, FLAG.endStream, 1);
       },
     ],
-    options: { answers: `${CHUNKED}ea60\r\n${LONG}\r\n0\r\n\r\n` },
+    options: { response: `${CHUNKED}ea60\r\n${LONG}\r\n0\r\n\r\n` },
   },
   "a request that its client cancels": {
     ends: "GOAWAY",
-    says: [
+    steps: [
       ({ client }) => client.headers(1, POST_FIELDS, false),
       ({ client }) => client.word(FRAME.rstStream, 1, CODE.cancel),
     ],
   },
   "an answer that breaks off": {
     ends: `${LONG}RST ${CODE.internalError}`,
-    says: [({ client }) => client.headers(1, GET_FIELDS), ({ apps }) => apps[0]?.stream?.reset()],
-    options: { answers: CHUNKED },
+    steps: [({ client }) => client.headers(1, GET_FIELDS), ({ apps }) => apps[0]?.stream?.reset()],
+    options: { response: CHUNKED },
   },
   "an answer before the request is whole": {
     ends: "413 content-length=0 END",
-    says: [
+    steps: [
       ({ client }) => client.headers(1, POST_FIELDS, false),
       ({ apps }) => apps[0]?.send("HTTP/1.1 413 Large\r\ncontent-length: 0\r\n\r\n"),
       ({ client }) => client.data(1, "abc", true),
     ],
   },
   "a client that goes away": {
-    says: [
+    steps: [
       ({ client }) => client.headers(1, GET_FIELDS),
       ({ client }) => client.frame(FRAME.goaway, 0, 0, new Uint8Array(8)),
     ],
   },
   "an agent that drains": {
-    says: [
+    steps: [
       ({ client }) => client.headers(1, GET_FIELDS),
       ({ host }) => host.plane.drain(),
       ({ client }) => client.headers(3, GET_FIELDS),
@@ -135,18 +135,18 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   },
   "an answer that its client is slow to take": {
     ends: `${LONG} END`,
-    says: [
+    steps: [
       ({ client }) => {
         client.end.stream?.pause();
         client.headers(1, GET_FIELDS);
       },
       ({ client }) => client.end.stream?.resume(),
     ],
-    options: { answers: `${CHUNKED}0\r\n\r\n` },
+    options: { response: `${CHUNKED}0\r\n\r\n` },
   },
   "an answer longer than all that may wait for its client, which gave credit for it": {
     ends: `${LONG.repeat(4)} END`,
-    says: [
+    steps: [
       ({ client }) => {
         client.isPolite = false; // no more credit, which would wake who waits
         client.setting(SETTING.initialWindowSize, 1_000_000);
@@ -156,12 +156,12 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
     ],
     options: {
       windowBytes: 1_000_000, // so that a flush leaves nothing, and no event follows
-      answers: `HTTP/1.1 200 OK\r\ncontent-length: ${4 * LONG.length}\r\n\r\n${LONG.repeat(4)}`,
+      response: `HTTP/1.1 200 OK\r\ncontent-length: ${4 * LONG.length}\r\n\r\n${LONG.repeat(4)}`,
     },
   },
   "a request that is malformed, beside one that is not": {
     ends: `RST ${CODE.protocolError}"],["3","HEADERS :status=200`,
-    says: [
+    steps: [
       ({ client }) => {
         client.headers(1, [...GET_FIELDS, ["X", "1"]]);
         client.headers(3, GET_FIELDS);
@@ -170,7 +170,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   },
   "a WebSocket, both of whose ends say that they end": {
     ends: "pong END",
-    says: [
+    steps: [
       ({ client }) => client.headers(1, WEBSOCKET, false),
       ({ apps }) => {
         const [app] = apps;
@@ -183,11 +183,11 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
       ({ client }) => client.frame(FRAME.data, FLAG.endStream, 1),
       ({ apps }) => apps[0]?.end(),
     ],
-    options: { answers: false },
+    options: { response: false },
   },
   "a WebSocket in which nobody says anything": {
     ends: "HEADERS :status=200",
-    says: [
+    steps: [
       ({ client }) => client.headers(1, WEBSOCKET, false),
       ({ apps }) => {
         const [app] = apps;
@@ -196,7 +196,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
         );
       },
     ],
-    options: { answers: false },
+    options: { response: false },
     isCut: true,
   },
 };
@@ -207,11 +207,11 @@ const SERVED = "ok\\r\\n0\\r\\n";
 export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   "one request after another": {
     ends: SERVED,
-    says: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
+    steps: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
   },
   "clients beside one another": {
     ends: SERVED,
-    says: [
+    steps: [
       (hop) => {
         const other = hop.dial();
         other.send(GET);
@@ -221,12 +221,12 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   },
   "chunks and trailers": {
     ends: "ok\\r\\n0\\r\\nx-end: 1",
-    says: [
+    steps: [
       ({ client }) =>
         client.send("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n"),
       ({ client }) => client.send("3\r\nabc\r\n0\r\nx: 1\r\n\r\n"),
     ],
-    answer: (app, id) => {
+    respond: (app, id) => {
       app.headers(id, [[":status", "200"]], false);
       app.data(id, "ok");
       app.headers(id, TRAILERS);
@@ -234,11 +234,11 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   },
   "content longer than a window, and interim responses": {
     ends: `${LONG.slice(0, 15_000)}\\r\\n0\\r\\n`,
-    says: [
+    steps: [
       ({ client }) =>
         client.send(`POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 120000\r\n\r\n${LONG}${LONG}`),
     ],
-    answer: (app, id) => {
+    respond: (app, id) => {
       app.headers(id, [[":status", "103"]], false);
       app.headers(id, [[":status", "200"]], false);
       for (let at = 0; at < LONG.length; at += 15_000) app.data(id, LONG.slice(at, at + 15_000));
@@ -247,34 +247,34 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   },
   "a stream that is refused first": {
     ends: SERVED,
-    says: [
+    steps: [
       ({ client }) => client.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc"),
     ],
-    answer: (app, id, nth) => {
+    respond: (app, id, nth) => {
       if (nth === 0) app.word(FRAME.rstStream, id, CODE.refusedStream);
       else served(app, id);
     },
   },
   "an app that goes away before it begins": {
     ends: SERVED,
-    says: [({ client }) => client.send(GET)],
-    answer: (app, id, nth) => {
+    steps: [({ client }) => client.send(GET)],
+    respond: (app, id, nth) => {
       if (nth === 0) app.frame(FRAME.goaway, 0, 0, new Uint8Array(8));
       else served(app, id);
     },
   },
   "an app that goes away behind its answer": {
     ends: SERVED,
-    says: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
-    answer: (app, id) => {
+    steps: [({ client }) => client.send(GET), ({ client }) => client.send(GET)],
+    respond: (app, id) => {
       app.frame(FRAME.goaway, 0, 0, Uint8Array.of(0, 0, 0, id, 0, 0, 0, 0));
       served(app, id);
     },
   },
   "a stream that its app resets in the middle": {
     ends: "HTTP/1.1 200 ",
-    says: [({ client }) => client.send(GET)],
-    answer: (app, id) => {
+    steps: [({ client }) => client.send(GET)],
+    respond: (app, id) => {
       app.headers(id, [[":status", "200"]], false);
       app.word(FRAME.rstStream, id, CODE.internalError);
     },
@@ -282,22 +282,22 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   },
   "an answer that is malformed": {
     ends: "HTTP/1.1 502 ",
-    says: [({ client }) => client.send(GET)],
-    answer: (app, id) => app.headers(id, [[":status", "20"]]),
+    steps: [({ client }) => client.send(GET)],
+    respond: (app, id) => app.headers(id, [[":status", "20"]]),
   },
   "an app that breaks the connection's rules": {
     ends: "HTTP/1.1 503 ",
-    says: [({ client }) => client.send(GET)],
-    answer: (app) => app.frame(FRAME.ping, 0, 1, new Uint8Array(8)),
+    steps: [({ client }) => client.send(GET)],
+    respond: (app) => app.frame(FRAME.ping, 0, 1, new Uint8Array(8)),
   },
   "a client that hangs up": {
     ends: "HTTP/1.1 200 ",
-    says: [({ client }) => client.send(GET), ({ client }) => client.stream?.reset()],
-    answer: (app, id) => app.headers(id, [[":status", "200"]], false),
+    steps: [({ client }) => client.send(GET), ({ client }) => client.stream?.reset()],
+    respond: (app, id) => app.headers(id, [[":status", "200"]], false),
   },
   "a WebSocket, both of whose ends say that they end": {
     ends: "pong",
-    says: [
+    steps: [
       ({ client }) => client.send(UPGRADE),
       ({ apps }) => apps.at(-1)?.headers(1, [[":status", "200"]], false),
       ({ client }) => client.send("ping"),
@@ -309,7 +309,7 @@ export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {
   },
   "a WebSocket that its app resets": {
     ends: "HTTP/1.1 101 ",
-    says: [
+    steps: [
       ({ client }) => client.send(UPGRADE),
       ({ apps }) => apps.at(-1)?.headers(1, [[":status", "200"]], false),
       ({ apps }) => apps.at(-1)?.word(FRAME.rstStream, 1, CODE.cancel),

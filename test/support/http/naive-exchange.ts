@@ -4,7 +4,7 @@ import { dechunkNaively, type NaiveMessage, readNaively, valuesOf } from "./naiv
 
 type Fields = readonly (readonly [name: string, value: string])[];
 
-export interface NaiveTaken {
+export interface NaiveParsed {
   readonly line: NaiveMessage["line"];
   readonly fields: Fields;
   /** The body as it lies in the stream, chunk framing and all. */
@@ -20,19 +20,19 @@ export interface NaiveTaken {
 export function takeMessage(
   text: string,
   kind: "request" | "response",
-  asked = "",
-): NaiveTaken | undefined {
+  requestMethod = "",
+): NaiveParsed | undefined {
   const skipped = kind === "request" && text.startsWith("\r\n") ? text.slice(2) : text;
   const read = readNaively(skipped, kind);
   if (read === undefined) return undefined;
   const { line, fields, rest } = read;
-  const isBodiless = asked === "HEAD" || /^(1..|204|304)$/.test(line[1]);
+  const isBodiless = requestMethod === "HEAD" || /^(1..|204|304)$/.test(line[1]);
   const { body, content, isWhole } =
     kind === "response" && isBodiless ? NO_BODY : bodyOf(read, kind === "request");
   return { line, fields, body, content, isWhole, rest: rest.slice(body.length) };
 }
 
-type Body = Pick<NaiveTaken, "body" | "content" | "isWhole">;
+type Body = Pick<NaiveParsed, "body" | "content" | "isWhole">;
 const NO_BODY: Body = { body: "", content: "", isWhole: true };
 
 function bodyOf(read: NaiveMessage, isRequest: boolean): Body {
@@ -79,7 +79,7 @@ export function endToEnd(fields: Fields): string[] {
 }
 
 /** Does the request ask for a tunnel that it may have. */
-export function asksForTunnel({ line, fields }: NaiveTaken): boolean {
+export function requestsTunnel({ line, fields }: NaiveParsed): boolean {
   const of = (name: string): string[] =>
     listOf(fields.filter(([n]) => n === name).map(([, v]) => v));
   const offers = of("upgrade");

@@ -41,16 +41,16 @@ export interface HopOptions {
 export type Wire = "own connection" | "shared connection" | "HBONE";
 
 /** Called whenever the app gets something. */
-export type Answer = (end: TextEnd, nth: number) => string | undefined;
+export type Responder = (end: TextEnd, nth: number) => string | undefined;
 
-const SILENT: Answer = () => undefined;
+const SILENT: Responder = () => undefined;
 /** Answers each request without a body by `text`. */
-export const answerEach = (text: string): Answer => {
+export const respondEach = (text: string): Responder => {
   return (end) => {
     const heads = end.text.split("\r\n\r\n").length - 1;
-    const answered = seenBy.get(end) ?? 0;
+    const responded = seenBy.get(end) ?? 0;
     seenBy.set(end, heads);
-    return heads > answered ? text.repeat(heads - answered) : undefined;
+    return heads > responded ? text.repeat(heads - responded) : undefined;
   };
 };
 const seenBy = new WeakMap<TextEnd, number>();
@@ -64,7 +64,7 @@ export class Hop {
   readonly client: TextEnd;
   readonly #options: HopOptions;
 
-  constructor(answer: Answer = SILENT, options: HopOptions = {}) {
+  constructor(respond: Responder = SILENT, options: HopOptions = {}) {
     this.#options = options;
     const splits = options.travel === "pieces";
     this.mesh = new MeshFixture({
@@ -83,7 +83,7 @@ export class Hop {
       const end = new TextEnd().attach(stream);
       const nth = this.apps.push(end) - 1;
       end.onText = () => {
-        const text = answer(end, nth);
+        const text = respond(end, nth);
         if (text !== undefined) this.#write(end, text);
       };
     });
@@ -113,13 +113,13 @@ export class Hop {
   }
 
   /** Latin-1 text as bytes, travelling as the options say, and then time to be carried. */
-  say(text: string, client = this.client): this {
+  send(text: string, client = this.client): this {
     this.#write(client, text);
     return this.pass(this.#timeFor(text));
   }
 
   /** The app's word, out of turn. */
-  answer(text: string, nth = 0): this {
+  respond(text: string, nth = 0): this {
     const end = this.apps[nth];
     if (end === undefined) throw new Error(`the app has no connection ${nth}`);
     this.#write(end, text);
@@ -187,8 +187,8 @@ export const SMUGGLED = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
 export function expectRefused(text: string, status: number): void {
   for (const way of WAYS) {
     for (const travel of TRAVELS) {
-      const hop = new Hop(answerEach(OK), { way, travel });
-      hop.say(text + SMUGGLED);
+      const hop = new Hop(respondEach(OK), { way, travel });
+      hop.send(text + SMUGGLED);
       expect({ way, travel, statuses: hop.statuses }).toEqual({ way, travel, statuses: [status] });
       expect(hop.isOver).toBe(true);
       expect(hop.seen).toBe("");
@@ -199,20 +199,20 @@ export function expectRefused(text: string, status: number): void {
 
 /** An app that answers so is not believed: 502, nothing of it passes, its connection is closed and serves nobody else. */
 export function expectDistrusted(
-  answer: string,
+  response: string,
   request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n",
 ): void {
   for (const way of WAYS) {
     for (const travel of TRAVELS) {
-      const hop = new Hop((end, nth) => (nth === 0 ? answerEach(answer)(end, nth) : OK), {
+      const hop = new Hop((end, nth) => (nth === 0 ? respondEach(response)(end, nth) : OK), {
         way,
         travel,
       });
-      hop.say(request);
+      hop.send(request);
       expect({ way, travel, statuses: hop.statuses }).toEqual({ way, travel, statuses: [502] });
       expect(hop.apps[0]?.closed !== undefined || hop.apps[0]?.hasEnded).toBe(true);
       hop.client.take();
-      hop.say("GET /next HTTP/1.1\r\nhost: a\r\n\r\n");
+      hop.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n");
       expect(hop.client.text).toEndWith("\r\n\r\nok");
       expect(hop.apps).toHaveLength(2);
       hop.expectNothingLeft();
@@ -224,8 +224,8 @@ export function expectDistrusted(
 export function expectPassed(text: string, options: HopOptions = {}): string {
   let seen = "";
   for (const travel of TRAVELS) {
-    const hop = new Hop(answerEach(OK), { ...options, travel });
-    hop.say(text);
+    const hop = new Hop(respondEach(OK), { ...options, travel });
+    hop.send(text);
     expect({ travel, text: hop.client.text }).toEqual({
       travel,
       text: expect.stringContaining("HTTP/1.1 200 OK\r\n"),

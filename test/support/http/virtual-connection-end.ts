@@ -11,9 +11,9 @@ export const HEADERS_MAX = 20;
 export const IGNORE = { onOpen() {}, onData() {}, onWritable() {}, onEnd() {}, onClose() {} };
 
 /** A connection whose lanes only note what they are shown. */
-export abstract class LaneEnd {
+export abstract class VirtualConnectionEnd {
   /** What was shown since, and what was counted. */
-  shown: string[] = [];
+  delivered: string[] = [];
   isOver = false;
   readonly #tasks: (() => void)[] = [];
   /** What was written to the connection's stream since. */
@@ -44,16 +44,16 @@ export abstract class LaneEnd {
     bug: (error) => {
       throw error;
     },
-    count: (reason) => void this.shown.push(reason),
+    count: (reason) => void this.delivered.push(reason),
   });
 
   /** Of a lane, which is of no use any more once it was shown something. */
-  protected readonly notes: StreamHandler = {
+  protected readonly recorder: StreamHandler = {
     ...IGNORE,
-    onData: (lane: Stream, bytes: Uint8Array, start: number, end: number): void => {
-      this.shown.push(readLatin1(bytes, start, end));
+    onData: (connection: Stream, bytes: Uint8Array, start: number, end: number): void => {
+      this.delivered.push(readLatin1(bytes, start, end));
       this.deps.stage.bytes.fill(0xdb); // whoever is shown a head edits it in place
-      lane.reset();
+      connection.reset();
     },
   };
 
@@ -70,21 +70,21 @@ export abstract class LaneEnd {
     for (const task of this.#tasks.splice(0)) task();
   }
 
-  protected hear(id: number, block: Uint8Array, isLast: boolean): void {
+  protected receiveHeaders(id: number, block: Uint8Array, isLast: boolean): void {
     const flags = FLAG.endHeaders | (isLast ? FLAG.endStream : 0);
     this.receive(frameOf(FRAME.headers, flags, id, block));
   }
 }
 
 /** The accepting end, past the client's preface and settings. */
-export abstract class ServerEnd extends LaneEnd {
+export abstract class ServerEnd extends VirtualConnectionEnd {
   constructor() {
     super();
-    const onLane = (lane: Stream): boolean => {
-      lane.handler = this.notes;
+    const onVirtualConnection = (connection: Stream): boolean => {
+      connection.handler = this.recorder;
       return true;
     };
-    const events = { onLane, onActive() {}, onOver: this.over };
+    const events = { onVirtualConnection, onActive() {}, onOver: this.over };
     new ServerConnection(this.deps, events, this.stream);
     this.receive(PREFACE);
     this.receive(frameOf(FRAME.settings, 0, 0));

@@ -6,7 +6,7 @@ import { readResources } from "../../../agent/api/read-yaml.ts";
 import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
 import { TextEnd } from "../base/text-stream.ts";
@@ -38,7 +38,7 @@ spec:
 export function compileDocuments(
   text: string,
   /** As an agent keeps its numbers from one version to the next. */
-  slots = new SlotBook(16, 500),
+  slots = new SlotAllocator(16, 500),
   callerLabels = "app: client",
   status?: RolloutStatus,
 ): {
@@ -68,8 +68,8 @@ export function compileDocuments(
         one.kind === "Rollout" && status !== undefined ? { ...one, status } : one,
       ),
       ...catalog.value,
-      slots: i === 0 ? draft : new SlotBook(16, 500).draft(),
-      ports: new PortBook().draft(),
+      slots: i === 0 ? draft : new SlotAllocator(16, 500).draft(),
+      ports: new PortAllocator().draft(),
     }),
   );
   slots.adopt(draft.change());
@@ -80,7 +80,7 @@ export function compileDocuments(
 
 export class DocumentMesh extends MeshFixture {
   problems: readonly Problem[] = [];
-  readonly #slots = new SlotBook(16, 500);
+  readonly #slots = new SlotAllocator(16, 500);
   readonly #callerLabels: string | undefined;
   readonly #status: RolloutStatus | undefined;
 

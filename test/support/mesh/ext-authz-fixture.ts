@@ -5,18 +5,21 @@ import type {
   AuthorizationRule,
 } from "../../../agent/policy/authorization-rules.ts";
 import { withoutLoops } from "../../../agent/policy/compile/workloads/ext-authz.ts";
-import type { Authority } from "../../../agent/policy/ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../../../agent/policy/ext-authz-provider.ts";
 import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import { HostBook } from "../../../agent/policy/match/hosts.ts";
+import { HostResolver } from "../../../agent/policy/match/hosts.ts";
 import { TextEnd } from "../base/text-stream.ts";
 import { bytesOfLatin1 } from "../http/naive-http1.ts";
-import { answerEach, Hop, OK } from "../http/one-hop.ts";
+import { Hop, OK, respondEach } from "../http/one-hop.ts";
 import { cluster, endpoint, serverWorkload, service } from "./mesh-fixture.ts";
 
 export const GET = "GET /a?b HTTP/1.1\r\nhost: shop\r\nx-role: admin\r\nauthorization: me\r\n\r\n";
-export const EVERYBODY: AuthorizationRule = { from: [], to: [], when: [] };
+export const MATCH_ALL: AuthorizationRule = { from: [], to: [], when: [] };
 export const COMMON = { address: "240.240.0.9", port: 9000, timeoutMs: 1_000, failsOpen: false };
-export const asksHttp = (name = "gate", more: Partial<Authority> = {}): Authority =>
+export const httpProvider = (
+  name = "gate",
+  more: Partial<ExtAuthzProvider> = {},
+): ExtAuthzProvider =>
   ({
     ...COMMON,
     name,
@@ -24,41 +27,41 @@ export const asksHttp = (name = "gate", more: Partial<Authority> = {}): Authorit
     statusOnError: 403,
     form: "http",
     pathPrefix: "/check",
-    shown: ["authorization"],
+    includedHeaders: ["authorization"],
     added: [],
     toUpstreamOnAllow: ["x-*"],
     toClientOnAllow: ["set-cookie"],
     toClientOnDeny: [],
     ...more,
-  }) as Authority;
+  }) as ExtAuthzProvider;
 
-export interface Asked {
+export interface ExtAuthzFixture {
   readonly hop: Hop;
   /** What the authority was sent, a text for each connection. */
-  readonly questions: TextEnd[];
+  readonly checks: TextEnd[];
 }
 
 /** A local app whose callers an authority on 10.0.0.9 decides about. */
-export function guarded(
-  answer: string | undefined | ((question: TextEnd) => void),
-  authority: Authority = asksHttp(),
+export function withExtAuthz(
+  checkResponse: string | undefined | ((check: TextEnd) => void),
+  provider: ExtAuthzProvider = httpProvider(),
   rules: Partial<Authorization> = {},
   more: Partial<LocalWorkload> = {},
-  says = OK,
-): Asked {
-  const hop = new Hop(answerEach(says), { way: "inbound", accessLog: "on" });
-  const questions: TextEnd[] = [];
+  appResponse = OK,
+): ExtAuthzFixture {
+  const hop = new Hop(respondEach(appResponse), { way: "inbound", accessLog: "on" });
+  const checks: TextEnd[] = [];
   hop.mesh.fabric.host("10.0.0.9").listen(9000, (stream) => {
     const end = new TextEnd().attach(stream);
-    questions.push(end);
+    checks.push(end);
     end.onText = () => {
-      if (typeof answer === "function") answer(end);
-      else if (answer !== undefined && end.text.includes("\r\n\r\n"))
-        end.send(bytesOfLatin1(answer));
+      if (typeof checkResponse === "function") checkResponse(end);
+      else if (checkResponse !== undefined && end.text.includes("\r\n\r\n"))
+        end.send(bytesOfLatin1(checkResponse));
     };
   });
-  const policy = { policy: "default/asks", rules: [EVERYBODY] };
-  const outside = [{ authority, policies: [policy] }];
+  const policy = { policy: "default/asks", rules: [MATCH_ALL] };
+  const extAuthz = [{ provider, policies: [policy] }];
   const port = { port: 9000, name: "http", protocol: "http", tcpRoutes: [], cluster: 1 } as const;
   const gate = service({
     host: "gate.default.mesh",
@@ -72,10 +75,10 @@ export function guarded(
   const destinations = route.action.destinations.map((one) => ({ ...one, cluster: 1 }));
   const toGate = { ...route, action: { ...route.action, destinations } };
   const services = [service(), { ...gate, ports: [{ ...port, httpRoutes: [toGate] }] }];
-  const given: Authorization = { deny: [], allow: [], outside, ...rules };
+  const given: Authorization = { deny: [], allow: [], outside: extAuthz, ...rules };
   const authorization = withoutLoops(given, serverWorkload(more).ports, {
-    authorities: new Map(given.outside?.map((one) => [one.authority.name, one.authority])),
-    hosts: new HostBook(services),
+    extAuthzProviders: new Map(given.outside?.map((one) => [one.provider.name, one.provider])),
+    hosts: new HostResolver(services),
   });
   hop.mesh.swapServer({
     services,
@@ -86,16 +89,16 @@ export function guarded(
     ],
     workloads: [serverWorkload({ authorization, ...more })],
   });
-  return { hop, questions };
+  return { hop, checks };
 }
 
 /** On whatever connection. */
-export const said = (questions: readonly TextEnd[]): string =>
-  questions.map(({ text }) => text).join("");
+export const checkText = (checks: readonly TextEnd[]): string =>
+  checks.map(({ text }) => text).join("");
 export const allows = (fields = "") => `HTTP/1.1 200 OK\r\n${fields}content-length: 0\r\n\r\n`;
 export const denies =
   "HTTP/1.1 302 Found\r\nlocation: /login\r\ncontent-type: text/html\r\ncontent-length: 2\r\n\r\ngo";
 export const post = (fields: string, body = "") =>
   `POST /b HTTP/1.1\r\nhost: shop\r\n${fields}\r\n\r\n${body}`;
-export const seesBody = (allowsPartial = false): Authority =>
-  asksHttp("gate", { body: { bytesMax: 8, allowsPartial, isRaw: false } });
+export const providerWithBody = (allowsPartial = false): ExtAuthzProvider =>
+  httpProvider("gate", { body: { bytesMax: 8, allowsPartial, isRaw: false } });

@@ -1,18 +1,18 @@
 // Servers outside of the mesh as service `out.example`, under a trafficPolicy, and what a client of them gets.
 
 import { TextEnd } from "../base/text-stream.ts";
-import { answerEach, OK } from "../http/one-hop.ts";
+import { OK, respondEach } from "../http/one-hop.ts";
 import { DocumentMesh } from "./document-mesh.ts";
 
 export const FAIL = "HTTP/1.1 503 Down\r\ncontent-length: 0\r\n\r\n";
 const ADDRESSES = ["192.0.2.1", "192.0.2.2"];
 
 /** A mesh with `count` such servers. `policy`: YAML on one line. */
-export class OutsideApp {
+export class ExternalApp {
   readonly mesh: DocumentMesh;
   /** Connections that each server got, by its number from 0 on. */
   readonly connections: TextEnd[][] = [];
-  readonly #answers: (string | undefined)[] = [];
+  readonly #responses: (string | undefined)[] = [];
 
   constructor(policy: string, count = 1, more = "") {
     const endpoints = ADDRESSES.slice(0, count).map((address) => `{ address: ${address} }`);
@@ -34,7 +34,7 @@ ${more}`);
 
   /** Has a server answer each request by `text` from now on; undefined: never. */
   serve(server: number, text: string | undefined): this {
-    this.#answers[server] = text;
+    this.#responses[server] = text;
     if (this.connections[server] !== undefined) return this;
     const ends: TextEnd[] = [];
     this.connections[server] = ends;
@@ -42,8 +42,8 @@ ${more}`);
       const end = new TextEnd().attach(stream);
       ends.push(end);
       end.onText = () => {
-        const answer = this.#answers[server];
-        const reply = answer === undefined ? undefined : answerEach(answer)(end, 0);
+        const response = this.#responses[server];
+        const reply = response === undefined ? undefined : respondEach(response)(end, 0);
         if (reply !== undefined) end.send(reply);
       };
     });
@@ -62,7 +62,7 @@ ${more}`);
   }
 
   /** A client with one request under way. */
-  ask(path = "/", fields = ""): TextEnd {
+  request(path = "/", fields = ""): TextEnd {
     const client = this.mesh.dial("out.example", 80);
     client.send(`GET ${path} HTTP/1.1\r\nhost: out.example\r\n${fields}\r\n`);
     return client;
@@ -70,7 +70,7 @@ ${more}`);
 
   /** The status that a client has after so many milliseconds; undefined: none yet. */
   statusAfter(ms: number, path = "/"): string | undefined {
-    const client = this.ask(path);
+    const client = this.request(path);
     this.mesh.clock.pass(ms);
     return client.text === "" ? undefined : client.text.slice(9, 12);
   }

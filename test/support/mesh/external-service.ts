@@ -1,10 +1,10 @@
 // A service outside the mesh, `out.example`, and the policy by which it is called: HTTP at port 80, TCP at port 5000.
 import { expect } from "bun:test";
 import { TextEnd } from "../base/text-stream.ts";
-import { answerEach, OK } from "../http/one-hop.ts";
+import { OK, respondEach } from "../http/one-hop.ts";
 import { DocumentMesh } from "./document-mesh.ts";
 
-export const OUTSIDE = `
+export const EXTERNAL_SERVICE = `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: out }
@@ -23,7 +23,7 @@ export const documents = (
   policy: string,
   addresses: readonly string[] = ADDRESSES.slice(0, 1),
 ): string =>
-  `${OUTSIDE}  endpoints: [${addresses.map((one) => `{ address: ${one} }`)}]
+  `${EXTERNAL_SERVICE}  endpoints: [${addresses.map((one) => `{ address: ${one} }`)}]
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -35,7 +35,7 @@ spec: { host: out.example, trafficPolicy: ${policy} }
 export function serve(
   mesh: DocumentMesh,
   port: number,
-  answer = answerEach(OK),
+  respond = respondEach(OK),
   address = "192.0.2.1",
 ): TextEnd[] {
   const ends: TextEnd[] = [];
@@ -43,7 +43,7 @@ export function serve(
     const end = new TextEnd().attach(stream);
     ends.push(end);
     end.onText = () => {
-      const text = answer(end, ends.length - 1);
+      const text = respond(end, ends.length - 1);
       if (text !== undefined) end.send(text);
     };
   });

@@ -7,25 +7,25 @@ import { freePort } from "../base/free-port.ts";
 const ROOT = new URL("../../../", import.meta.url).pathname;
 
 test("`npm run local` serves its example by mTLS, and by another policy once the file is saved", async () => {
-  const place = mkdtempSync(join(tmpdir(), "ironmesh-local-"));
-  const file = join(place, "mesh.yaml");
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-local-"));
+  const file = join(directory, "mesh.yaml");
   const example = readFileSync(`${ROOT}docs/examples/local.yaml`, "utf8");
   const text = example.replace("targetPort: 8080", `targetPort: ${await freePort()}`);
   writeFileSync(file, text);
-  const output = join(place, "output");
+  const output = join(directory, "output");
   const local = Bun.spawn([process.execPath, "test/support/mesh/local-mesh.ts", file], {
     cwd: ROOT,
     stdout: Bun.file(output),
     stderr: "inherit",
   });
   try {
-    const told = async (): Promise<string> =>
+    const printed = async (): Promise<string> =>
       Bun.file(output)
         .text()
         .catch(() => "");
-    while (!(await told()).includes("Save ") && local.exitCode === null) await Bun.sleep(20);
+    while (!(await printed()).includes("Save ") && local.exitCode === null) await Bun.sleep(20);
     const urls = new Map(
-      [...(await told()).matchAll(/curl (\S+) +# (\w+) calls/g)].map(([, url = "", caller]) => [
+      [...(await printed()).matchAll(/curl (\S+) +# (\w+) calls/g)].map(([, url = "", caller]) => [
         caller,
         url,
       ]),
@@ -39,6 +39,6 @@ test("`npm run local` serves its example by mTLS, and by another policy once the
   } finally {
     local.kill();
     await local.exited;
-    rmSync(place, { recursive: true });
+    rmSync(directory, { recursive: true });
   }
 });

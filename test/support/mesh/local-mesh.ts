@@ -9,16 +9,16 @@ import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
-import { testAuthority, testLeaf } from "../security/test-pki.ts";
+import { testCa, testLeaf } from "../security/test-pki.ts";
 import { type RealPlane, realPlane } from "./real-proxy.ts";
 
 const HERE = "127.0.0.1";
 const HOST = "local";
 
-const tell = (problems: readonly Problem[]): void => {
+const printProblems = (problems: readonly Problem[]): void => {
   for (const { document, path, reason, severity } of problems)
     console.error(`${severity}: ${[document, path, reason].filter(Boolean).join(" ")}`);
 };
@@ -43,17 +43,17 @@ async function load(file: string, meshPort: number): Promise<Snapshot | undefine
   const input = { resources, hosts: [host], reservations: [], discovered: [], nowMs: 0 };
   const catalog = new EmbeddedCatalog().view(input);
   if (!catalog.ok) {
-    tell([...read.problems, ...catalog.error]);
+    printProblems([...read.problems, ...catalog.error]);
     return undefined;
   }
   const { snapshot, problems } = compile({
     ...{ epoch: 1, version: 1, host, resources, ...catalog.value },
     mesh: { trustDomain: "mesh.local", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
-    slots: new SlotBook(64, 16_384).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(64, 16_384).draft(),
+    ports: new PortAllocator().draft(),
   });
   const all = [...read.problems, ...catalog.value.warnings, ...problems];
-  tell(all);
+  printProblems(all);
   if (all.some(({ severity }) => severity === "error")) return undefined;
   const endpoints = snapshot.endpoints.map((one) =>
     one.mesh === undefined ? one : { ...one, mesh: { ...one.mesh, port: meshPort } },
@@ -79,11 +79,11 @@ function startApps({ workloads }: Snapshot): void {
 
 /** One identity for each workload, of an authority that ends with this process. */
 async function makeKeys({ workloads }: Snapshot) {
-  const authority = await testAuthority();
+  const ca = await testCa();
   const identities = await Promise.all(
-    workloads.map(({ identity }) => testLeaf(authority, [identity], 86_400_000)),
+    workloads.map(({ identity }) => testLeaf(ca, [identity], 86_400_000)),
   );
-  return { identities, trustBundle: [authority.pem] };
+  return { identities, trustBundle: [ca.pem] };
 }
 
 function listenForCallers({ workloads, services }: Snapshot, { listen }: RealPlane): void {

@@ -12,7 +12,7 @@ import type {
 import { SharedSlots } from "../../../agent/base/slots.ts";
 import { TimerWheel } from "../../../agent/base/timer-wheel.ts";
 import { AccessLog, type AccessLogMode } from "../../../agent/observe/logs/access-log.ts";
-import { DecisionBook } from "../../../agent/observe/logs/denial-log.ts";
+import { DenialLog } from "../../../agent/observe/logs/denial-log.ts";
 import { FlightRecorder } from "../../../agent/observe/logs/flight-recorder.ts";
 import { type SeriesAnnouncement, SeriesTable } from "../../../agent/observe/metrics/series.ts";
 import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
@@ -22,11 +22,11 @@ import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-wor
 import type { HttpRoute } from "../../../agent/policy/routing.ts";
 import type { Service, Snapshot } from "../../../agent/policy/snapshot.ts";
 import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
-import { TunnelDials } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
+import { HboneDialer } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { MeshStreams } from "../../../agent/protocol/mesh/mux/pool.ts";
+import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
 import { OpaqueStreams } from "../../../agent/protocol/mesh/tcp/opaque-streams.ts";
-import { Links } from "../../../agent/protocol/mesh/tcp/resumable-streams.ts";
+import { ResumableStreams } from "../../../agent/protocol/mesh/tcp/resumable-streams.ts";
 import {
   DATA_PLANE_DEFAULTS,
   type DataPlaneConfig,
@@ -35,10 +35,10 @@ import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
 import {
+  ALPN_CONNECT_CHECK,
   ALPN_HBONE,
   ALPN_HTTP,
   ALPN_OPAQUE,
-  ALPN_STANDING,
 } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
@@ -242,8 +242,8 @@ function linksOf(
   network: Network,
   process: FixtureOptions["process"],
   onCut: () => void,
-): Links {
-  return new Links(
+): ResumableStreams {
+  return new ResumableStreams(
     { resumeAlpn: LINKED.resume },
     {
       network,
@@ -267,7 +267,7 @@ export class Host {
   readonly network: MemoryNetwork;
   readonly plane: DataPlane;
   readonly slots: SharedSlots;
-  readonly decisions: DecisionBook;
+  readonly decisions: DenialLog;
   readonly recorder: FlightRecorder;
   /** As the agent's log tells them. */
   readonly refusals: LogFields[] = [];
@@ -290,8 +290,8 @@ export class Host {
   /** Undefined: of before. */
   readonly opaque: OpaqueStreams | undefined;
   /** Undefined: each stream of HTTP has a connection of its own. */
-  readonly streams: MeshStreams | undefined;
-  readonly tunnels: TunnelDials;
+  readonly streams: MuxPool | undefined;
+  readonly tunnels: HboneDialer;
   /** Undefined: it knows no links. */
   readonly mover: RelayMover | undefined;
 
@@ -301,7 +301,7 @@ export class Host {
     const wheel = new TimerWheel(() => fabric.clock.nowMs());
     fabric.clock.drive(wheel);
     this.#metrics = new SeriesTable({ cells: 16_384 }, (s) => this.announced.push(s));
-    this.decisions = new DecisionBook(
+    this.decisions = new DenialLog(
       { nonce: 1, hashSeed: 2 },
       {
         wallMs: () => fabric.clock.wallMs(),
@@ -344,22 +344,19 @@ export class Host {
           onOldPeer: count("ironmesh_mesh_old_wire_total"),
         });
     if (options.sharesConnections === true) {
-      const config = { alpn: ALPN_HTTP, carrierAlpn: CARRIER_ALPN };
-      this.streams = new MeshStreams(
-        hasLinks ? { ...config, linkedAlpn: LINKED.carrier } : config,
-        {
-          network: this.opaque ?? this.network,
-          timers: fabric.clock,
-          soon: (task) => void fabric.clock.after(0, task),
-          bug: (error) => bugs.push(error),
-          refuse: (stream) => this.plane.refuse(stream, "too_many", {}),
-          onRetiring: () => this.plane.closeRetiring(),
-          stage: this.network.stage,
-        },
-      );
+      const config = { alpn: ALPN_HTTP, sessionAlpn: CARRIER_ALPN };
+      this.streams = new MuxPool(hasLinks ? { ...config, linkedAlpn: LINKED.carrier } : config, {
+        network: this.opaque ?? this.network,
+        timers: fabric.clock,
+        soon: (task) => void fabric.clock.after(0, task),
+        bug: (error) => bugs.push(error),
+        refuse: (stream) => this.plane.refuse(stream, "too_many", {}),
+        onRetiring: () => this.plane.closeRetiring(),
+        stage: this.network.stage,
+      });
     }
     const network: Network = this.streams ?? this.opaque ?? this.network;
-    this.tunnels = new TunnelDials(network, http2);
+    this.tunnels = new HboneDialer(network, http2);
     this.plane = new DataPlane(
       { ...DATA_PLANE_DEFAULTS, poisonsBuffers: true, ...options.config },
       {
@@ -380,7 +377,7 @@ export class Host {
             this.#verifications.push(verdict);
             return verdict;
           },
-          askKeys: (url) => void this.wantedKeys.push(url),
+          requestKeys: (url) => void this.wantedKeys.push(url),
         },
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         userOf: (from) => options.userOf?.(from),
@@ -410,7 +407,7 @@ export class Host {
       ALPN_HTTP,
       OPAQUE.framedAlpn,
       ALPN_OPAQUE,
-      ALPN_STANDING,
+      ALPN_CONNECT_CHECK,
       ALPN_HBONE,
     ];
   }
@@ -440,9 +437,9 @@ export class Host {
 
   /** A local process dials; its end of the connection is returned. */
   dialOut(to: OriginalDestination, handler: StreamHandler, workload: number | "none" = 0): Stream {
-    const [near, far] = this.network.accept(handler, { address: "127.0.0.1" });
-    this.plane.acceptOutbound(near, to, workload === "none" ? undefined : workload);
-    return far;
+    const [agentEnd, clientEnd] = this.network.accept(handler, { address: "127.0.0.1" });
+    this.plane.acceptOutbound(agentEnd, to, workload === "none" ? undefined : workload);
+    return clientEnd;
   }
 
   /** Somebody from elsewhere arrives, in the clear or over the mesh. */
@@ -450,10 +447,10 @@ export class Host {
     handler: StreamHandler,
     from: { address: string; mesh?: MeshPeer; to?: OriginalDestination },
   ): Stream {
-    const [near, far] = this.network.accept(handler, from);
-    if (from.mesh === undefined) this.plane.acceptInbound(near, from.to);
-    else this.plane.acceptMesh(near);
-    return far;
+    const [agentEnd, clientEnd] = this.network.accept(handler, from);
+    if (from.mesh === undefined) this.plane.acceptInbound(agentEnd, from.to);
+    else this.plane.acceptMesh(agentEnd);
+    return clientEnd;
   }
 
   records(): Record<string, unknown>[] {

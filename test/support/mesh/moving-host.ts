@@ -67,14 +67,14 @@ class AgentProcess {
       network: this.#network(),
       openSocket: ({ fd }) => this.own(host.sockets[fd] as KernelSocket),
       park: (relay) => this.post(() => this.parked.add(asJson(relay))),
-      claim: (key, answer) =>
+      claim: (key, reply) =>
         this.post(() =>
           this.parked.claim(key, (relay) => {
-            this.post(() => answer(relay));
+            this.post(() => reply(relay));
             return true;
           }),
         ),
-      keep: host.isManaged ? keep : undefined,
+      storeRelays: host.isManaged ? keep : undefined,
       onResumed: () => void host.resumed++,
       onLost: (reason) => void (this.#isDead || host.lost.push(reason)),
     };
@@ -208,13 +208,13 @@ export class MovingHost {
   connect(to: OriginalDestination, from?: string): TextEnd {
     const process = this.#serving;
     const end = new TextEnd();
-    const [near, far] = this.fabric
+    const [agentEnd, clientEnd] = this.fabric
       .host(this.address)
       .accept(end, { address: from ?? "127.0.0.1" });
-    const socket = process.own(this.open(near));
+    const socket = process.own(this.open(agentEnd));
     if (from === undefined) process.anyThread.plane.acceptOutbound(socket, to, 0);
     else process.anyThread.plane.acceptInbound(socket, to);
-    return end.attach(far);
+    return end.attach(clientEnd);
   }
 
   open(stream: Stream): KernelSocket {
@@ -259,16 +259,16 @@ export class MovingHost {
       for (const { mover } of old.threads) mover?.moveOut(5_000);
     });
     // As `drained` does, this comes behind the last message that parks a relay.
-    const look = (): void => {
+    const poll = (): void => {
       if (old.isDrained) old.post(end);
-      else this.fabric.clock.after(10, look);
+      else this.fabric.clock.after(10, poll);
     };
     const end = (): void => {
       const stored: MovedRelay[] = [];
       old.parked.passOn((relays) => (stored.push(...relays) > 0 ? "sent" : "failed"));
       this.fabric.clock.after(10, () => this.#replace(old, stored, downMs));
     };
-    this.fabric.clock.after(10, look);
+    this.fabric.clock.after(10, poll);
   }
 
   kill(downMs: number): void {

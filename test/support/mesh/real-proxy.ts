@@ -5,7 +5,7 @@ import { SILENT_LOG } from "../../../agent/base/log.ts";
 import type { OriginalDestination } from "../../../agent/base/net/net.ts";
 import { SharedSlots } from "../../../agent/base/slots.ts";
 import { ACCESS_LOG_DEFAULTS, AccessLog } from "../../../agent/observe/logs/access-log.ts";
-import { DecisionBook } from "../../../agent/observe/logs/denial-log.ts";
+import { DenialLog } from "../../../agent/observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../../../agent/observe/metrics/series.ts";
 import type { Loop } from "../../../agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "../../../agent/os/loop/socket.ts";
@@ -42,7 +42,7 @@ export function realPlane(
   onBug: (error: unknown) => void,
   /** Default: there is no access log. */
   writeAccess?: (lines: string) => void,
-  credentialPlaces?: readonly string[],
+  credentialDirs?: readonly string[],
 ): RealPlane {
   const meshTls = new MeshTls(loop, MESH_ALPNS);
   const sockets = new OsNetwork(
@@ -50,13 +50,13 @@ export function realPlane(
     meshTls,
     new AppDials(loop, false),
     SILENT_LOG,
-    credentialPlaces,
+    credentialDirs,
   );
   const accessLog = new AccessLog(
     { ...ACCESS_LOG_DEFAULTS, mode: writeAccess === undefined ? "off" : "on" },
     { write: (lines) => writeAccess?.(lines) },
   );
-  loop.onTurnEnd = () => accessLog.flush();
+  loop.onIterationEnd = () => accessLog.flush();
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, () => {});
   const http2 = sharedByThread(DATA_PLANE_DEFAULTS.headersMax, {
     soon: (task) => loop.again({ onReady: task }),
@@ -78,12 +78,9 @@ export function realPlane(
     buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
     metrics,
     accessLog,
-    decisions: new DecisionBook(
-      { nonce: 1, hashSeed: 2 },
-      { wallMs: () => 1_000, log: SILENT_LOG },
-    ),
+    decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
-    tokens: { verify: async () => false, askKeys: () => {} },
+    tokens: { verify: async () => false, requestKeys: () => {} },
     isLocalAddress: () => false,
     userOf: () => undefined,
     useName: () => {},
@@ -117,7 +114,7 @@ function listenMesh(loop: Loop, meshTls: MeshTls, plane: DataPlane, keys: MeshKe
     onAccept: (stream) => plane.acceptMesh(stream),
     onRefused() {},
     onRefusedPeer: (...refused) => plane.handshakeRefused(...refused),
-    onProven() {},
+    onVerified() {},
     identityFor: (serverName) => {
       const target = plane.view?.tables.inboundByServerName(serverName);
       return target && plane.view?.snapshot.workloads[target.workload]?.identity;

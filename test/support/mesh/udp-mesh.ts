@@ -19,7 +19,7 @@ import {
 const LISTENER = 15_101;
 const TO = { address: VIP, port: 80 };
 const APP = "10.0.0.2:8080";
-const OUTSIDER = "10.0.0.9";
+const PLAIN_CLIENT = "10.0.0.9";
 export const DENIED = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
 
 /** Client and server of the fixture, called by datagrams. */
@@ -87,14 +87,14 @@ export class UdpMesh extends MeshFixture {
     this.called.swap();
   }
 
-  say(text: string, fromPort = 5_000): void {
+  send(text: string, fromPort = 5_000): void {
     const from = { address: "127.0.0.1", port: fromPort };
     this.caller.takeOutbound(captured(from, TO, text), LISTENER, 0);
   }
 
   /** From a host without an agent. */
-  sayPlain(text: string, fromPort = 5_000): void {
-    const from = { address: OUTSIDER, port: fromPort };
+  sendPlain(text: string, fromPort = 5_000): void {
+    const from = { address: PLAIN_CLIENT, port: fromPort };
     this.called.takePlain(captured(from, { address: "10.0.0.2", port: 8_080 }, text));
   }
 

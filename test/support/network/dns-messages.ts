@@ -1,12 +1,12 @@
 // Questions and answers as any client and any resolver write them.
 import { decode, encode, type Packet } from "dns-packet";
 
-export const question = (
+export const dnsQuery = (
   name: string,
   type: "A" | "AAAA" | "TXT" = "A",
   more: Partial<Packet> = {},
 ): Buffer => encode({ type: "query", id: 7, flags: 256, questions: [{ name, type }], ...more });
-export const answering = (query: Buffer, data = "192.0.2.1"): Buffer => {
+export const dnsResponseTo = (query: Buffer, data = "192.0.2.1"): Buffer => {
   const { id, questions } = decode(query);
   return encode({
     type: "response",

@@ -23,7 +23,7 @@ export const QUICK = {
 export const AT_ONCE_MS = 600;
 
 /** The kernel tells of it: it must not be left to a deadline. */
-export const isTold = (fault: Fault): boolean =>
+export const isReported = (fault: Fault): boolean =>
   fault.is === "peer_resets" || fault.is === "peer_ends";
 
 /** May it happen at such a step. */
@@ -31,8 +31,8 @@ export const fits = (fault: Fault, step: string): boolean =>
   fault.is !== "takes" || step === "write";
 
 /** Counts the steps of a run, and makes the one at `at` fail; -1: none. */
-export class Steps<Place extends string = Step> {
-  readonly places: Place[] = [];
+export class Steps<Point extends string = Step> {
+  readonly points: Point[] = [];
   readonly #streams = new Set<MemoryStream>();
   readonly #at: number;
   readonly #fault: Fault | undefined;
@@ -50,8 +50,8 @@ export class Steps<Place extends string = Step> {
     };
   }
 
-  reach(place: Place): Fault | undefined {
-    return this.places.push(place) - 1 === this.#at ? this.#fault : undefined;
+  reach(point: Point): Fault | undefined {
+    return this.points.push(point) - 1 === this.#at ? this.#fault : undefined;
   }
 
   /** In the order in which they were first heard of. */

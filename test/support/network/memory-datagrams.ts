@@ -3,12 +3,12 @@
 import { createHash } from "node:crypto";
 import type {
   Aead,
-  Answerer,
   AppCall,
   CapturedDatagram,
   DatagramEvents,
   DatagramNetwork,
   DatagramSocket,
+  ReplySender,
 } from "../../../agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "../../../agent/base/net/net.ts";
 import { AesGcm } from "../../../agent/os/sys/aes-gcm.ts";
@@ -49,16 +49,16 @@ export class MemoryCable {
   deliver({ path, bytes }: Sent): void {
     const events = this.sockets.get(path);
     if (events === undefined) return;
-    const shown = bytes.slice();
-    events.onDatagram(shown, 0, shown.length);
-    shown.fill(POISON);
+    const copy = bytes.slice();
+    events.onDatagram(copy, 0, copy.length);
+    copy.fill(POISON);
   }
 }
 
 export class MemoryDatagrams implements DatagramNetwork {
   readonly scratch: Scratch = { bytes: new Uint8Array(ARENA_BYTES), start: 0, end: 65_536 };
   /** What local programs were told, as `FROM TEXT`. */
-  readonly answers: string[] = [];
+  readonly replies: string[] = [];
   canSeal = true;
   readonly #cable: MemoryCable;
   readonly #address: string;
@@ -76,7 +76,7 @@ export class MemoryDatagrams implements DatagramNetwork {
     return this.#open(fromPort, `${address}:${port}`, events, from);
   }
 
-  beside(
+  connectAlongside(
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
@@ -85,13 +85,13 @@ export class MemoryDatagrams implements DatagramNetwork {
   }
 
   #open(
-    asked: number,
+    requestedPort: number,
     peer: string,
     events: DatagramEvents,
     address = this.#address,
   ): DatagramSocket {
     const cable = this.#cable;
-    const localPort = asked === 0 ? cable.nextPort++ : asked;
+    const localPort = requestedPort === 0 ? cable.nextPort++ : requestedPort;
     const here = `${address}:${localPort}`;
     cable.sockets.set(`${peer}>${here}`, events);
     return {
@@ -118,11 +118,11 @@ export class MemoryDatagrams implements DatagramNetwork {
     return new AesGcm(key);
   }
 
-  answerer(from: OriginalDestination): Answerer {
+  replySender(from: OriginalDestination): ReplySender {
     return {
       send: (bytes, start, end) => {
         const text = new TextDecoder().decode(bytes.subarray(start, end));
-        this.answers.push(`${from.address}:${from.port} ${text}`);
+        this.replies.push(`${from.address}:${from.port} ${text}`);
         return true;
       },
     };

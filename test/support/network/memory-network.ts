@@ -5,7 +5,7 @@ import type { Random } from "../../../agent/base/clock.ts";
 import { isLoopback } from "../../../agent/base/net/ip-text.ts";
 import {
   type DialTarget,
-  EDIT_ROOM,
+  EDIT_HEADROOM,
   IGNORE,
   type MeshPeer,
   type Network,
@@ -82,13 +82,13 @@ export class MemoryNetwork implements Network {
   readonly stage: Scratch;
   readonly #fabric: MemoryFabric;
   readonly #arena = new Uint8Array(
-    RECEIVE_BYTES + EDIT_ROOM + SCRATCH_BYTES + RECEIVE_BYTES + EDIT_ROOM,
+    RECEIVE_BYTES + EDIT_HEADROOM + SCRATCH_BYTES + RECEIVE_BYTES + EDIT_HEADROOM,
   ).fill(POISON);
 
   constructor(fabric: MemoryFabric, address: string) {
     this.#fabric = fabric;
     this.address = address;
-    const start = RECEIVE_BYTES + EDIT_ROOM;
+    const start = RECEIVE_BYTES + EDIT_HEADROOM;
     this.scratch = { bytes: this.#arena, start, end: start + SCRATCH_BYTES };
     this.stage = { bytes: this.#arena, start: this.scratch.end, end: this.#arena.length };
   }
@@ -109,14 +109,14 @@ export class MemoryNetwork implements Network {
   dial(target: DialTarget, handler: StreamHandler): MemoryStream {
     const fabric = this.#fabric;
     const from = target.is === "plain" && target.from !== undefined ? target.from : this.address;
-    const near = new MemoryStream(fabric, this, handler, true);
-    near.peerAddress = target.address;
-    near.peerPort = target.port;
-    near.fromPort = fabric.nextPort++;
+    const local = new MemoryStream(fabric, this, handler, true);
+    local.peerAddress = target.address;
+    local.peerPort = target.port;
+    local.fromPort = fabric.nextPort++;
     if (!fabric.silent.has(`${target.address}:${target.port}`)) {
-      fabric.later(() => this.#connect(near, target, from));
+      fabric.later(() => this.#connect(local, target, from));
     }
-    return near;
+    return local;
   }
 
   /** A pair of connected streams: the far end is the test's, as if it had dialled from `address`. */
@@ -125,35 +125,35 @@ export class MemoryNetwork implements Network {
     from: { address: string; mesh?: MeshPeer },
   ): [MemoryStream, MemoryStream] {
     const fabric = this.#fabric;
-    const far = new MemoryStream(fabric, new MemoryNetwork(fabric, from.address), handler);
-    const near = new MemoryStream(fabric, this, IGNORE, true);
-    near.peerAddress = from.address;
-    near.peerPort = fabric.nextPort++;
-    near.mesh = from.mesh;
-    near.join(far);
-    near.connected();
-    return [near, far];
+    const remote = new MemoryStream(fabric, new MemoryNetwork(fabric, from.address), handler);
+    const local = new MemoryStream(fabric, this, IGNORE, true);
+    local.peerAddress = from.address;
+    local.peerPort = fabric.nextPort++;
+    local.mesh = from.mesh;
+    local.join(remote);
+    local.connected();
+    return [local, remote];
   }
 
-  #connect(near: MemoryStream, target: DialTarget, from: string): void {
-    if (!near.isOpen) return;
+  #connect(local: MemoryStream, target: DialTarget, from: string): void {
+    if (!local.isOpen) return;
     const fabric = this.#fabric;
     const isOfAgent = target.is === "mesh";
-    const far = new MemoryStream(fabric, fabric.host(target.address), IGNORE, isOfAgent);
-    far.peerAddress = from;
-    far.peerPort = near.fromPort;
-    const accept = this.#listenerOf(target, near, far);
+    const remote = new MemoryStream(fabric, fabric.host(target.address), IGNORE, isOfAgent);
+    remote.peerAddress = from;
+    remote.peerPort = local.fromPort;
+    const accept = this.#listenerOf(target, local, remote);
     if (typeof accept === "string") {
-      near.die({ is: "connect_failed", code: accept });
+      local.die({ is: "connect_failed", code: accept });
       return;
     }
-    near.join(far);
-    near.opened();
-    accept(far);
+    local.join(remote);
+    local.opened();
+    accept(remote);
   }
 
   /** Who takes the connection, or why nobody does. */
-  #listenerOf(target: DialTarget, near: MemoryStream, far: MemoryStream): Accept | string {
+  #listenerOf(target: DialTarget, local: MemoryStream, remote: MemoryStream): Accept | string {
     const { plain, mesh, others } = this.#fabric;
     const host = isLoopback(target.address) ? this.address : others.get(target.address);
     const keys = [target.address, host].map((address) => `${address}:${target.port}`);
@@ -171,15 +171,15 @@ export class MemoryNetwork implements Network {
     const offers = [target.alpn, ...(target.olderAlpns ?? [])];
     const alpn = (listener.alpns ?? [target.alpn]).find((one) => offers.includes(one));
     if (alpn === undefined) return "no_alpn";
-    near.mesh = { identity, serverName: target.serverName, alpn };
+    local.mesh = { identity, serverName: target.serverName, alpn };
     const as = target.serverName === "" ? { as: identity } : {};
     const { serverName, address: at } = target;
-    far.mesh = { identity: target.as, serverName, alpn, at, ...as };
+    remote.mesh = { identity: target.as, serverName, alpn, at, ...as };
     return listener.accept;
   }
 
   /** Shows bytes to a handler, then makes them worthless. */
-  show(stream: MemoryStream, piece: Uint8Array): void {
+  deliver(stream: MemoryStream, piece: Uint8Array): void {
     this.#arena.set(piece, 0);
     stream.handler.onData(stream, this.#arena, 0, piece.length);
     this.#arena.fill(POISON);

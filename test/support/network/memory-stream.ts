@@ -21,15 +21,15 @@ export class MemoryStream implements Stream {
   isOpen = true;
   readonly #fabric: MemoryFabric;
   readonly #network: MemoryNetwork;
-  #far: MemoryStream | undefined;
+  #peer: MemoryStream | undefined;
   /** Sent by the far end, not yet shown here. */
   #inbox: Uint8Array[] = [];
   #inboxBytes = 0;
   #isConnected = false;
   #isPaused = false;
   #isBlocked = false;
-  #farEnded = false;
-  #shownEnd = false;
+  #peerEnded = false;
+  #deliveredEnd = false;
   #ended = false;
   #isDue = false;
 
@@ -47,10 +47,10 @@ export class MemoryStream implements Stream {
     this.handler = handler;
   }
 
-  join(far: MemoryStream): void {
-    this.#far = far;
-    far.#far = this;
-    far.#isConnected = true;
+  join(peer: MemoryStream): void {
+    this.#peer = peer;
+    peer.#peer = this;
+    peer.#isConnected = true;
   }
 
   connected(): void {
@@ -70,27 +70,27 @@ export class MemoryStream implements Stream {
   }
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    const far = this.#far;
-    if (!this.isOpen || !this.#isConnected || this.#ended || far === undefined) return 0;
+    const peer = this.#peer;
+    if (!this.isOpen || !this.#isConnected || this.#ended || peer === undefined) return 0;
     const fault = this.#step("write");
-    const room = this.#fabric.config.windowBytes - far.#inboxBytes;
-    let taken = Math.min(room, end - start);
+    const capacity = this.#fabric.config.windowBytes - peer.#inboxBytes;
+    let taken = Math.min(capacity, end - start);
     if (fault?.is === "takes") taken = Math.min(taken, fault.bytes);
     if (this.#fabric.config.splits && taken > 1 && this.#fabric.random.unit() < 0.3) {
       taken = 1 + Math.floor(this.#fabric.random.unit() * taken);
     }
     if (taken < end - start) {
       this.#isBlocked = true;
-      if (room > taken) this.#unblock();
+      if (capacity > taken) this.#unblock();
     }
     if (taken <= 0) return 0;
-    if (far.isOpen) far.#receive(bytes.slice(start, start + taken));
+    if (peer.isOpen) peer.#receive(bytes.slice(start, start + taken));
     else this.#fabric.later(() => this.die({ is: "failed", code: "EPIPE" }));
     return taken;
   }
 
   get hasUnread(): boolean {
-    return this.#inboxBytes > 0 || (this.#farEnded && !this.#shownEnd);
+    return this.#inboxBytes > 0 || (this.#peerEnded && !this.#deliveredEnd);
   }
 
   pause(): void {
@@ -105,12 +105,12 @@ export class MemoryStream implements Stream {
   endWrite(): void {
     if (!this.isOpen || this.#ended) return;
     this.#ended = true;
-    const far = this.#far;
-    if (far !== undefined) {
-      far.#farEnded = true;
-      far.#schedule();
+    const peer = this.#peer;
+    if (peer !== undefined) {
+      peer.#peerEnded = true;
+      peer.#schedule();
     }
-    if (this.#shownEnd) this.#fabric.later(() => this.die({ is: "ended" }));
+    if (this.#deliveredEnd) this.#fabric.later(() => this.die({ is: "ended" }));
   }
 
   close(): void {
@@ -120,24 +120,25 @@ export class MemoryStream implements Stream {
       return;
     }
     this.isOpen = false;
-    const far = this.#far;
-    if (far === undefined) return;
-    far.#farEnded = true;
-    far.#schedule();
+    const peer = this.#peer;
+    if (peer === undefined) return;
+    peer.#peerEnded = true;
+    peer.#schedule();
   }
 
   reset(): void {
     if (!this.isOpen) return;
     this.isOpen = false;
-    const far = this.#far;
-    if (far !== undefined) this.#fabric.later(() => far.die({ is: "failed", code: "ECONNRESET" }));
+    const peer = this.#peer;
+    if (peer !== undefined)
+      this.#fabric.later(() => peer.die({ is: "failed", code: "ECONNRESET" }));
   }
 
   /** The far end's inbox stands for the kernel's send queue: a reset discards it. */
   hasUndelivered(exceptBytes: number): boolean {
-    const far = this.#far;
-    if (!this.isOpen || this.mesh !== undefined || far?.isOpen !== true) return false;
-    return far.#inboxBytes > exceptBytes;
+    const peer = this.#peer;
+    if (!this.isOpen || this.mesh !== undefined || peer?.isOpen !== true) return false;
+    return peer.#inboxBytes > exceptBytes;
   }
 
   die(reason: CloseReason): void {
@@ -149,22 +150,22 @@ export class MemoryStream implements Stream {
   /** What the test wants to happen just now. */
   #step(step: Step): Fault | undefined {
     const fault = this.#mayFail ? this.#fabric.faultAt?.(this, step) : undefined;
-    if (fault !== undefined) this.suffer(fault);
+    if (fault !== undefined) this.inject(fault);
     return fault;
   }
 
   /** What the peer does has happened when this returns. */
-  suffer(fault: Fault): void {
-    const far = this.#far;
-    if (far === undefined) return;
+  inject(fault: Fault): void {
+    const peer = this.#peer;
+    if (peer === undefined) return;
     // Another agent does neither of itself: what is between them cuts them off, and both are told.
-    if (far.#mayFail && (fault.is === "peer_resets" || fault.is === "peer_ends")) {
-      if (fault.is === "peer_ends") far.endWrite();
+    if (peer.#mayFail && (fault.is === "peer_resets" || fault.is === "peer_ends")) {
+      if (fault.is === "peer_ends") peer.endWrite();
       else this.#fabric.later(() => this.die({ is: "failed", code: "ECONNRESET" }));
-      this.#fabric.later(() => far.die({ is: "failed", code: "ECONNRESET" }));
-    } else if (fault.is === "peer_resets") far.reset();
-    else if (fault.is === "peer_ends") far.endWrite();
-    else if (fault.is === "peer_falls_silent") far.#fallSilent();
+      this.#fabric.later(() => peer.die({ is: "failed", code: "ECONNRESET" }));
+    } else if (fault.is === "peer_resets") peer.reset();
+    else if (fault.is === "peer_ends") peer.endWrite();
+    else if (fault.is === "peer_falls_silent") peer.#fallSilent();
   }
 
   #fallSilent(): void {
@@ -182,7 +183,7 @@ export class MemoryStream implements Stream {
 
   #schedule(): void {
     if (this.#isDue || !this.isOpen) return;
-    if (this.#inboxBytes === 0 && (!this.#farEnded || this.#shownEnd)) return;
+    if (this.#inboxBytes === 0 && (!this.#peerEnded || this.#deliveredEnd)) return;
     this.#isDue = true;
     this.#fabric.later(() => {
       this.#isDue = false;
@@ -194,12 +195,12 @@ export class MemoryStream implements Stream {
     if (!this.isOpen || this.#isPaused || !this.#isConnected) return;
     if (this.#inboxBytes > 0) {
       this.#step("data");
-      this.#network.show(this, this.#takePiece());
-      if (this.#far !== undefined) this.#far.#unblock();
+      this.#network.deliver(this, this.#takePiece());
+      if (this.#peer !== undefined) this.#peer.#unblock();
       this.#schedule();
-    } else if (this.#farEnded && !this.#shownEnd) {
+    } else if (this.#peerEnded && !this.#deliveredEnd) {
       this.#step("end");
-      this.#shownEnd = true;
+      this.#deliveredEnd = true;
       if (this.#ended) this.die({ is: "ended" });
       else this.handler.onEnd(this);
     }

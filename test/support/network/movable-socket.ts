@@ -52,12 +52,12 @@ export class KernelSocket implements StreamHandler {
   }
   onEnd(): void {
     this.hasPeerEnded = true;
-    this.owner?.tellRest();
+    this.owner?.deliverEnd();
   }
   onClose(_stream: Stream, reason: CloseReason): void {
     if (reason.is === "ended") this.hasPeerEnded = true;
     else this.failure = reason;
-    this.owner?.tellRest();
+    this.owner?.deliverEnd();
   }
 }
 
@@ -75,7 +75,7 @@ export class MovableSocket implements MovableStream {
   #unsent: Uint8Array = NO_BYTES;
   #next: "end" | "close" | undefined;
   #isPaused = false;
-  #hasToldEnd = false;
+  #hasDeliveredEnd = false;
 
   constructor(kernel: KernelSocket, fabric: MemoryFabric) {
     this.#kernel = kernel;
@@ -119,14 +119,14 @@ export class MovableSocket implements MovableStream {
     if (this.isOpen) this.handler.onWritable(this);
   }
 
-  tellRest(): void {
+  deliverEnd(): void {
     const { failure, hasPeerEnded } = this.#kernel;
     if (!this.isOpen || this.#isPaused) return;
     if (failure !== undefined) {
       this.#kernel.owner = undefined;
       this.handler.onClose(this, failure);
-    } else if (hasPeerEnded && !this.#hasToldEnd) {
-      this.#hasToldEnd = true;
+    } else if (hasPeerEnded && !this.#hasDeliveredEnd) {
+      this.#hasDeliveredEnd = true;
       this.handler.onEnd(this);
     }
   }
@@ -138,7 +138,7 @@ export class MovableSocket implements MovableStream {
   resume(): void {
     this.#isPaused = false;
     if (this.#isOwner) this.#kernel.stream.resume();
-    this.#fabric.later(() => this.tellRest());
+    this.#fabric.later(() => this.deliverEnd());
   }
 
   endWrite(): void {
@@ -172,12 +172,12 @@ export class MovableSocket implements MovableStream {
     this.letGo();
     return { end: this.#record, unsent, unread: NO_BYTES };
   }
-  describeKept(): MovedSocket | "later" | "never" {
+  checkpoint(): MovedSocket | "later" | "never" {
     const { counters } = this.#kernel;
     if (this.#unsent.length > 0) return "later";
     return counters === undefined ? "never" : { ...this.#record, counters };
   }
-  markKept(): void {
+  markCheckpointed(): void {
     this.isKept = true;
   }
 

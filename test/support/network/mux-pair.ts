@@ -7,12 +7,12 @@ import type {
   Stream,
   StreamHandler,
 } from "../../../agent/base/net/net.ts";
-import { MeshStreams } from "../../../agent/protocol/mesh/mux/pool.ts";
+import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
 import { STAGE_BYTES } from "../../../agent/protocol/mesh/mux/session.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 import { MemoryFabric, type MemoryNetwork } from "./memory-network.ts";
 
-export const CONFIG = { alpn: "inner", carrierAlpn: "carrier" };
+export const CONFIG = { alpn: "inner", sessionAlpn: "carrier" };
 export const TARGET: MeshTarget = {
   is: "mesh",
   address: "10.0.0.2",
@@ -34,19 +34,19 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   const clock = new VirtualClock();
   const random = new SeededRandom(seed);
   const fabric = new MemoryFabric({ splits }, { clock, random });
-  const told: string[] = [];
-  const streamsOf = (network: MemoryNetwork): MeshStreams =>
-    new MeshStreams(
+  const events: string[] = [];
+  const streamsOf = (network: MemoryNetwork): MuxPool =>
+    new MuxPool(
       { ...CONFIG, acceptedMax },
       {
         network,
         refuse: (stream) => {
-          told.push(`refused ${stream.peerAddress}`);
+          events.push(`refused ${stream.peerAddress}`);
           stream.reset();
         },
         timers: clock,
         soon: (task) => void clock.after(0, task),
-        onRetiring: () => told.push("retiring"),
+        onRetiring: () => events.push("retiring"),
         bug: (error) => {
           throw error;
         },
@@ -57,13 +57,13 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   const network = fabric.host("10.0.0.1");
   const client = streamsOf(network);
   const accepting = streamsOf(server);
-  const carriers: Stream[] = [];
+  const sessions: Stream[] = [];
   const others: Stream[] = [];
   let onStream: (stream: Stream) => void = () => {};
   const listen = (): void =>
     server.listenMesh(15008, {
       accept: (stream) => {
-        carriers.push(stream);
+        sessions.push(stream);
         if (!accepting.accept(stream, (one) => onStream(one))) others.push(stream);
       },
       identityOf: () => "spiffe://mesh/b",
@@ -77,9 +77,9 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
     network,
     client,
     accepting,
-    carriers,
+    sessions,
     others,
-    told,
+    events,
     server,
     serve: (on: (stream: Stream) => void) => {
       onStream = on;
@@ -138,10 +138,10 @@ export function talk(w: ReturnType<typeof streamWorld>, tag: number, bytes: numb
   const stream = w.client.dial(TARGET, {
     onOpen: send,
     onWritable: send,
-    onData(s, shown, start, end) {
-      for (let i = start; i < end; i++) if (shown[i] !== tag) outcome.foreign++;
+    onData(s, delivered, start, end) {
+      for (let i = start; i < end; i++) if (delivered[i] !== tag) outcome.foreign++;
       outcome.got += end - start;
-      shown.fill(0, start, end + 8_192); // as an edit in place may
+      delivered.fill(0, start, end + 8_192); // as an edit in place may
       if (w.random.unit() < 0.1) {
         s.pause();
         w.clock.after(3, () => s.resume());

@@ -1,6 +1,6 @@
 // Two versions of a service under one stream of requests, as an agent's guard sees them: for error rates of agent/policy/canary-analysis.ts.
 import { SeededRandom } from "../../../agent/base/clock.ts";
-import { GROUP_SIZE, judge, latencyPlace } from "../../../agent/policy/canary-analysis.ts";
+import { evaluateCanary, GROUP_SIZE, latencyIndex } from "../../../agent/policy/canary-analysis.ts";
 
 export interface Version {
   /** Share of requests that fail. */
@@ -10,7 +10,7 @@ export interface Version {
   readonly spread: number;
 }
 
-export interface Trial {
+export interface Simulation {
   readonly seed: number;
   /** Share of the new version. */
   readonly share: number;
@@ -25,20 +25,20 @@ const REQUESTS_KEPT = 2_000;
 
 /** Answers and failures of the new version when it was stopped; undefined: it never was. */
 export function stoppedAfter(
-  trial: Trial,
+  simulation: Simulation,
 ): { readonly requests: number; readonly failed: number } | undefined {
-  const random = new SeededRandom(trial.seed);
+  const random = new SeededRandom(simulation.seed);
   let groups = [noRequests(), noRequests()] as const;
   let [requests, failed] = [0, 0];
-  while (requests < trial.requestsMax) {
-    const isNew = random.unit() < trial.share;
+  while (requests < simulation.requestsMax) {
+    const isNew = random.unit() < simulation.share;
     const [before, now] = groups;
-    const version = isNew ? trial.now : trial.before;
-    const hasFailed = answer(isNew ? now : before, version, random);
+    const version = isNew ? simulation.now : simulation.before;
+    const hasFailed = simulateRequest(isNew ? now : before, version, random);
     if (!isNew) continue;
     requests++;
     if (hasFailed) failed++;
-    if (judge(before, now, 0).is === "return") return { requests, failed };
+    if (evaluateCanary(before, now, 0).is === "return") return { requests, failed };
     if (requests % REQUESTS_KEPT === 0) groups = [noRequests(), noRequests()];
   }
   return undefined;
@@ -46,9 +46,9 @@ export function stoppedAfter(
 
 const noRequests = (): number[] => new Array<number>(GROUP_SIZE).fill(0);
 
-function answer(group: number[], version: Version, random: SeededRandom): boolean {
-  const place = latencyPlace(version.medianMs * Math.exp(version.spread * normal(random)));
-  group[place] = (group[place] ?? 0) + 1;
+function simulateRequest(group: number[], version: Version, random: SeededRandom): boolean {
+  const bucket = latencyIndex(version.medianMs * Math.exp(version.spread * normal(random)));
+  group[bucket] = (group[bucket] ?? 0) + 1;
   const hasFailed = random.unit() < version.fails;
   if (hasFailed) group[0] = (group[0] ?? 0) + 1;
   return hasFailed;

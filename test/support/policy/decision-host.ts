@@ -7,10 +7,10 @@ import { writeServerName } from "../../../agent/api/session/mesh-wire.ts";
 import type { CatalogService } from "../../../agent/api/session/session.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import { ALPN_HTTP, ALPN_OPAQUE } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { TextEnd } from "../base/text-stream.ts";
-import { answerEach, OK } from "../http/one-hop.ts";
+import { OK, respondEach } from "../http/one-hop.ts";
 import { MeshFixture } from "../mesh/mesh-fixture.ts";
 import { helloFor } from "../network/client-hello-bytes.ts";
 import { keySetOf, Signer } from "../security/tokens.ts";
@@ -49,8 +49,8 @@ function signerOf(name: string): Promise<Signer> {
 /** What a section declares, its workload among it. */
 export async function resourcesOf(policies: string): Promise<readonly ResourceDocument[]> {
   let text = policies;
-  for (const [words, name = ""] of policies.matchAll(/KEYS OF ([\w-]+)/g))
-    text = text.replace(words, `'${keySetOf(await signerOf(name))}'`);
+  for (const [placeholder, name = ""] of policies.matchAll(/KEYS OF ([\w-]+)/g))
+    text = text.replace(placeholder, `'${keySetOf(await signerOf(name))}'`);
   if (!/^kind: Workload$/m.test(text)) text = `${WORKLOAD}---\n${text}`;
   const { resources, problems } = readResources(text, "the table");
   failIfAny(problems);
@@ -81,17 +81,17 @@ export class DecisionHost {
       resources,
       services: this.#catalog(),
       endpoints: new Map(),
-      slots: new SlotBook(0, 1_000).draft(),
-      ports: new PortBook().draft(),
+      slots: new SlotAllocator(0, 1_000).draft(),
+      ports: new PortAllocator().draft(),
     });
     failIfAny(problems);
     this.#identity = snapshot.workloads[0]?.identity ?? "";
     this.#mesh.swapServer(snapshot);
     for (const { appPort, protocol } of snapshot.workloads[0]?.ports ?? []) {
-      const answer = protocol === "http" ? answerEach(OK) : () => "ok";
+      const respond = protocol === "http" ? respondEach(OK) : () => "ok";
       this.#mesh.server.network.listen(appPort, (stream) => {
         const end = new TextEnd().attach(stream);
-        end.onText = () => end.send(answer(end, 0) ?? "");
+        end.onText = () => end.send(respond(end, 0) ?? "");
       });
     }
   }
@@ -109,16 +109,16 @@ export class DecisionHost {
   }
 
   /** A status, or what becomes of a connection that is not HTTP. */
-  async answerTo(asked: DecisionCase, tables: DecisionTables): Promise<string> {
-    const [kind = "", name] = asked.request.split(" ");
+  async outcomeOf(testCase: DecisionCase, tables: DecisionTables): Promise<string> {
+    const [kind = "", name] = testCase.request.split(" ");
     const isRead = kind !== "TCP" && kind !== "TLS";
-    const port = Number(asked.port) || PORTS[isRead ? "HTTP" : kind];
-    const caller = this.#dial(asked.caller, port, isRead);
-    if (isRead) caller.send(await this.#request(asked, tables));
+    const port = Number(testCase.port) || PORTS[isRead ? "HTTP" : kind];
+    const caller = this.#dial(testCase.caller, port, isRead);
+    if (isRead) caller.send(await this.#request(testCase, tables));
     else caller.send(kind === "TLS" ? Uint8Array.from(helloFor(name)) : "anything");
     const { clock, server } = this.#mesh;
     clock.pass(200);
-    for (let i = 0; i < 100 && server.plane.context.heldRequests > 0; i++) {
+    for (let i = 0; i < 100 && server.plane.context.pausedRequests > 0; i++) {
       await server.tokensVerified();
       clock.pass(1);
     }
@@ -132,12 +132,12 @@ export class DecisionHost {
   #dial(caller: string, port: number, isRead: boolean): TextEnd {
     const end = new TextEnd();
     const { server } = this.#mesh;
-    const [who = "", address = "10.0.0.9"] = caller.split(" from ");
-    if (who === "plaintext") {
+    const [source = "", address = "10.0.0.9"] = caller.split(" from ");
+    if (source === "plaintext") {
       const to = { address: ADDRESS, port };
       return end.attach(server.arrive(end, { address, to }));
     }
-    const [account, namespace, trustDomain = "mesh"] = who.split("/").reverse();
+    const [account, namespace, trustDomain = "mesh"] = source.split("/").reverse();
     const service = this.#services.find(({ ports }) => ports.some((one) => one.port === port));
     const { name, namespace: own } = this.#workload.metadata;
     const called = { port, service: service?.name ?? "", workload: name, namespace: own };
@@ -150,11 +150,11 @@ export class DecisionHost {
     return end.attach(server.arrive(end, { address, mesh }));
   }
 
-  async #request(asked: DecisionCase, tables: DecisionTables): Promise<string> {
-    const token = asked.token === "-" ? "" : await this.#tokenOf(asked.token, tables);
-    const [line = "", ...fields] = asked.request.replaceAll("TOKEN", token).split(/\s*;\s*/);
+  async #request(testCase: DecisionCase, tables: DecisionTables): Promise<string> {
+    const token = testCase.token === "-" ? "" : await this.#tokenOf(testCase.token, tables);
+    const [line = "", ...fields] = testCase.request.replaceAll("TOKEN", token).split(/\s*;\s*/);
     if (!fields.some((field) => field.startsWith("host:"))) fields.unshift("host: server");
-    if (token !== "" && !asked.request.includes("TOKEN"))
+    if (token !== "" && !testCase.request.includes("TOKEN"))
       fields.push(`authorization: Bearer ${token}`);
     return `${line} HTTP/1.1\r\n${fields.join("\r\n")}\r\n\r\n`;
   }

@@ -1,6 +1,6 @@
 // Reads the tables of test/decisions: policies, requests and answers as a person writes them.
 import { parse } from "yaml";
-import { type PlacedRow, readRows } from "../base/table-sections.ts";
+import { readRows, type TableRow } from "../base/table-sections.ts";
 
 export interface DecisionCase {
   readonly section: string;
@@ -12,7 +12,7 @@ export interface DecisionCase {
   readonly token: string;
   /** Empty: the one that serves what is asked. */
   readonly port: string;
-  readonly answer: string;
+  readonly expected: string;
 }
 export interface TokenRow {
   readonly signer: string;
@@ -24,7 +24,7 @@ export class DecisionTables {
   readonly tokens = new Map<string, TokenRow>();
 
   constructor(text: string) {
-    for (const placed of readRows(text)) this.#take(placed);
+    for (const tableRow of readRows(text)) this.#take(tableRow);
   }
 
   /** The cases of each heading. */
@@ -32,15 +32,15 @@ export class DecisionTables {
     return [...Map.groupBy(this.cases, ({ section }) => section)];
   }
 
-  #take({ row, line, section, yaml: policies }: PlacedRow): void {
+  #take({ row, line, section, yaml: policies }: TableRow): void {
     const { case: name = "", caller = "default/client", request = "", token = "-" } = row;
     if (row["claims"] !== undefined) {
       this.tokens.set(token, { signer: row["signed by"] ?? "", claims: parse(row["claims"]) });
       return;
     }
-    const { port = "", answer = "" } = row;
-    if (request === "" || answer === "")
+    const { port = "", answer: expected = "" } = row;
+    if (request === "" || expected === "")
       throw new Error(`line ${line}: a row needs a request and an answer`);
-    this.cases.push({ section, policies, line, name, caller, request, token, port, answer });
+    this.cases.push({ section, policies, line, name, caller, request, token, port, expected });
   }
 }

@@ -7,15 +7,15 @@ import type { Authorization } from "../../../agent/policy/authorization-rules.ts
 import {
   authorizeConnection,
   authorizeRequest,
-  isOneOf,
+  matchesOperations,
 } from "../../../agent/policy/authz/authorize.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
 import { routeHttp } from "../../../agent/policy/lookup/match-route.ts";
 import { Tables } from "../../../agent/policy/lookup/tables.ts";
 import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { CURL, PAGE, request, STRANGER } from "./policy-calls.ts";
+import { CURL, PAGE, PLAINTEXT_CLIENT, request } from "./policy-calls.ts";
 
 const NAMESPACES = ["default", "istio-system"];
 const documentOf = (
@@ -86,12 +86,12 @@ export const hostOf = (resources: readonly ResourceDocument[]): Snapshot =>
     resources: [...WORKLOADS, ...resources],
     services: SERVICES,
     endpoints: ENDPOINTS,
-    slots: new SlotBook(0, 5_000).draft(),
-    ports: new PortBook().draft(),
+    slots: new SlotAllocator(0, 5_000).draft(),
+    ports: new PortAllocator().draft(),
   }).snapshot;
 
 /** Callers by name; who has no identity comes in plaintext. */
-const CALLERS = { page: PAGE, curl: CURL, stranger: STRANGER };
+const CALLERS = { page: PAGE, curl: CURL, stranger: PLAINTEXT_CLIENT };
 const REQUESTS: { readonly [name: string]: RequestView | undefined } = {
   opaque: undefined,
   get: request(),
@@ -103,12 +103,12 @@ const REQUESTS: { readonly [name: string]: RequestView | undefined } = {
 const isAllowed = (
   authorization: Authorization,
   caller: Caller,
-  asked: RequestView | undefined,
+  view: RequestView | undefined,
   port: number,
 ): boolean =>
-  asked === undefined
+  view === undefined
     ? authorizeConnection(authorization, caller, { port, address: "10.0.0.1" }).allowed
-    : authorizeRequest(authorization, caller, { port, address: "10.0.0.1" }, asked).allowed;
+    : authorizeRequest(authorization, caller, { port, address: "10.0.0.1" }, view).allowed;
 
 /** Who may do what at which port of which workload, a line each. */
 export const admitted = ({ workloads }: Snapshot): string[] =>
@@ -116,10 +116,10 @@ export const admitted = ({ workloads }: Snapshot): string[] =>
     ports.flatMap(({ appPort, mtls }) =>
       Object.entries(CALLERS)
         .filter(([, { identity }]) => identity !== undefined || mtls !== "strict")
-        .flatMap(([who, caller]) =>
+        .flatMap(([client, caller]) =>
           Object.entries(REQUESTS)
-            .filter(([, asked]) => isAllowed(authorization, caller, asked, appPort))
-            .map(([what]) => `${who} ${what} ${name}:${appPort}`),
+            .filter(([, view]) => isAllowed(authorization, caller, view, appPort))
+            .map(([what]) => `${client} ${what} ${name}:${appPort}`),
         ),
     ),
   );
@@ -130,8 +130,8 @@ export const limitsOf = ({ workloads }: Snapshot) =>
     rateLimits.map(({ to, byIdentity, byAddress, byHeader, requests, perMs, burst, ...limit }) => ({
       name: `${name} ${limit.name.split(":")[0]}`,
       counted: [9080, 9081].flatMap((port) =>
-        Object.entries(REQUESTS).flatMap(([what, asked]) =>
-          isOneOf(to, PAGE, { port, address: "10.0.0.1" }, asked) ? `${what} ${port}` : [],
+        Object.entries(REQUESTS).flatMap(([what, view]) =>
+          matchesOperations(to, PAGE, { port, address: "10.0.0.1" }, view) ? `${what} ${port}` : [],
         ),
       ),
       perMs: requests / perMs,
@@ -158,9 +158,9 @@ export const routed = (snapshot: Snapshot): { forwarded: string[]; answered: str
   const port = snapshot.services.find(({ name }) => name === "reviews")?.ports[0];
   const found = { forwarded: [] as string[], answered: [] as string[] };
   for (const client of [undefined, 0, 1])
-    for (const [what, asked] of Object.entries(REQUESTS)) {
-      if (asked === undefined || port === undefined) continue;
-      const action = routeHttp(tables, client, port, asked)?.action.is;
+    for (const [what, view] of Object.entries(REQUESTS)) {
+      if (view === undefined || port === undefined) continue;
+      const action = routeHttp(tables, client, port, view)?.action.is;
       if (action !== undefined)
         found[action === "forward" ? "forwarded" : "answered"].push(`${client} ${what}`);
     }
@@ -332,10 +332,10 @@ export const documentsOf = (...kinds: (keyof typeof SPECS)[]): fc.Arbitrary<Reso
       { minLength: 1, maxLength: 3 },
     )
     .map((all) =>
-      all.map(([kind, spec, of, isTried], i) => {
+      all.map(([kind, spec, of, isDryRun], i) => {
         const document = documentOf(kind, spec, `n${i}`, of);
         const annotations = { [DRY_RUN]: "true" };
-        return isTried
+        return isDryRun
           ? { ...document, metadata: { ...document.metadata, annotations } }
           : document;
       }),

@@ -4,10 +4,10 @@ import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
 import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
 import type { Loss } from "../../../cli/import/consul/losses.ts";
-import { meshctl, type Ran } from "../base/cli-terminal.ts";
+import { type CliResult, meshctl } from "../base/cli-terminal.ts";
 import { compileFor, readAll } from "../gateway/gateway-mesh.ts";
 
-export interface Import extends Ran {
+export interface Import extends CliResult {
   readonly resources: readonly ResourceDocument[];
   readonly losses: readonly Loss[];
   /** `EFFECT ENTRY PATH` of each loss. */
@@ -16,10 +16,10 @@ export interface Import extends Ran {
 
 /** Throws when the command writes no result, or one that `meshctl apply` would reject. */
 export async function runImport(
-  words: readonly string[],
+  flags: readonly string[],
   given: { env?: Record<string, string>; stdin?: string },
 ): Promise<Import> {
-  const ran = await meshctl(["import", "consul", "-o", "json", ...words], given);
+  const ran = await meshctl(["import", "consul", "-o", "json", ...flags], given);
   if (ran.out === "") throw new Error(ran.err);
   const { losses } = JSON.parse(ran.out) as { losses: Loss[] };
   const lost = losses.map(({ effect, entry, path }) => `${effect} ${entry} ${path}`.trim());
@@ -29,9 +29,9 @@ export async function runImport(
 export const importEntries = (
   entries: readonly object[],
   defaultPolicy = "deny",
-  ...words: readonly string[]
+  ...flags: readonly string[]
 ): Promise<Import> =>
-  runImport(["-f", "-", "--default-policy", defaultPolicy, ...words], {
+  runImport(["-f", "-", "--default-policy", defaultPolicy, ...flags], {
     stdin: JSON.stringify(entries),
   });
 
@@ -42,13 +42,13 @@ export interface Call {
 }
 
 /** `source` undefined: a caller in plaintext. `call` undefined: an opaque connection. */
-type Judge = (source: string | undefined, destination: string, call?: Call) => boolean;
+type Authorizer = (source: string | undefined, destination: string, call?: Call) => boolean;
 
 /** Declares a Workload for each destination, without labels. */
-export function judgeOf(
+export function authorizerOf(
   resources: readonly ResourceDocument[],
   services: readonly string[],
-): Judge {
+): Authorizer {
   const workloads = services.map((name, i) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",
@@ -64,14 +64,14 @@ export function judgeOf(
     const [port] = workload?.ports ?? [];
     if (workload === undefined || port === undefined) throw new Error(`no ${destination}`);
     const identity = source && `spiffe://mesh/ns/default/sa/${source}`;
-    const asked = [
+    const args = [
       workload.authorization,
       { identity, address: "10.0.0.1" },
       reachedPort(port),
     ] as const;
-    if (call === undefined) return authorizeConnection(...asked).allowed;
+    if (call === undefined) return authorizeConnection(...args).allowed;
     const header = (name: string) => call.headers[name];
-    return authorizeRequest(...asked, { ...call, authority: destination, scheme: "http", header })
+    return authorizeRequest(...args, { ...call, authority: destination, scheme: "http", header })
       .allowed;
   };
 }

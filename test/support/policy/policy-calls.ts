@@ -7,10 +7,10 @@ import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
 import { compileAuthorization } from "../../../agent/policy/compile/workloads/authorization.ts";
 import {
   ALL_IS_KNOWN,
-  type Judged,
-  type Question,
-} from "../../../agent/policy/explain/question.ts";
-import type { Authority } from "../../../agent/policy/ext-authz-provider.ts";
+  type CalledWorkload,
+  type ExplainInput,
+} from "../../../agent/policy/explain/explain-input.ts";
+import type { ExtAuthzProvider } from "../../../agent/policy/ext-authz-provider.ts";
 import type { InboundPort } from "../../../agent/policy/local-workload.ts";
 import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
 
@@ -32,28 +32,28 @@ export const PAGE: Caller = {
   address: "10.0.0.1",
 };
 export const CURL: Caller = { identity: "spiffe://lab/ns/shop/sa/curl", address: "10.0.0.2" };
-export const STRANGER: Caller = { identity: undefined, address: "192.0.2.9" };
+export const PLAINTEXT_CLIENT: Caller = { identity: undefined, address: "192.0.2.9" };
 
 export type Policies = Record<string, AuthorizationPolicySpec>;
 
-const outside = (name: string, failsOpen: boolean): Authority => ({
+const providerNamed = (name: string, failsOpen: boolean): ExtAuthzProvider => ({
   ...{ name, failsOpen, host: "gate.default.mesh", port: 9000 },
-  ...{ timeoutMs: 1_000, statusOnError: 403, form: "http", pathPrefix: "", shown: [] },
+  ...{ timeoutMs: 1_000, statusOnError: 403, form: "http", pathPrefix: "", includedHeaders: [] },
   ...{ added: [["x-asked-as", name]], toUpstreamOnAllow: [] },
   ...{ toClientOnAllow: [], toClientOnDeny: [] },
 });
 /** A policy of action CUSTOM may also name one that there is not. */
-export const AUTHORITIES = [outside("gate", false), outside("open", true)];
+export const PROVIDERS = [providerNamed("gate", false), providerNamed("open", true)];
 const MESH = {
   rootNamespace: "istio-system",
   trustDomain: "lab",
-  authorities: new Map(AUTHORITIES.map((one) => [one.name, one])),
+  extAuthzProviders: new Map(PROVIDERS.map((one) => [one.name, one])),
 };
 
 /** A policy is one by how its name ends. */
 export const DRY_RUN_NAME = "-dry-run";
 
-export const judged = (policies: Policies): Judged => ({
+export const workloadWith = (policies: Policies): CalledWorkload => ({
   name: "reviews-v1",
   namespace: "default",
   identity: "spiffe://lab/ns/default/sa/reviews",
@@ -88,15 +88,15 @@ export const request = (
 
 export const OPAQUE = "an opaque connection";
 
-export const question = (
+export const explainQuery = (
   caller: Caller,
-  asked: RequestView | typeof OPAQUE = request(),
+  view: RequestView | typeof OPAQUE = request(),
   notKept: ReadonlySet<string> = ALL_IS_KNOWN,
-): Question => ({
+): ExplainInput => ({
   caller,
   destination: reachedPort(PORT),
-  request: asked === OPAQUE ? undefined : asked,
-  serverName: asked === OPAQUE ? "blue" : undefined,
+  request: view === OPAQUE ? undefined : view,
+  serverName: view === OPAQUE ? "blue" : undefined,
   notKept,
 });
 
@@ -165,7 +165,7 @@ const KINDS = [
   ...(["ALLOW", "DENY", "AUDIT"] as const).flatMap((action) => new Array(4).fill({ action })),
   ...["gate", "open", "gone"].map((name) => ({ action: "CUSTOM", provider: { name } })),
 ] as readonly Pick<AuthorizationPolicySpec, "action" | "provider">[];
-const ASKS = KINDS.filter(({ action }) => action === "CUSTOM");
+const CUSTOM_KINDS = KINDS.filter(({ action }) => action === "CUSTOM");
 const policyParts = fc.record({
   targetRefs: fc.constantFrom(
     ...new Array<undefined>(12).fill(undefined),
@@ -201,16 +201,16 @@ const broadParts = fc.record({
     maxLength: 2,
   }),
 });
-export const askingPolicies = policiesOf(
-  [...KINDS, ...ASKS, ...ASKS, ...ASKS],
+export const extAuthzPolicies = policiesOf(
+  [...KINDS, ...CUSTOM_KINDS, ...CUSTOM_KINDS, ...CUSTOM_KINDS],
   fc.oneof(policyParts, broadParts, broadParts),
 );
 export const policies = fc.oneof(
   { weight: 6, arbitrary: policiesOf(KINDS, policyParts) },
-  { weight: 1, arbitrary: askingPolicies },
+  { weight: 1, arbitrary: extAuthzPolicies },
 );
-export const caller = fc.constantFrom(PAGE, CURL, STRANGER);
-export const asked: fc.Arbitrary<RequestView | typeof OPAQUE> = fc.option(
+export const caller = fc.constantFrom(PAGE, CURL, PLAINTEXT_CLIENT);
+export const anyRequest: fc.Arbitrary<RequestView | typeof OPAQUE> = fc.option(
   fc
     .record({
       method: fc.constantFrom("GET", "POST", "DELETE", "*"),
@@ -229,9 +229,9 @@ export const asked: fc.Arbitrary<RequestView | typeof OPAQUE> = fc.option(
   { nil: OPAQUE as typeof OPAQUE },
 );
 
-export const engineSays = (
+export const engineDecision = (
   authorization: Authorization,
-  { caller, destination, request, serverName }: Question,
+  { caller, destination, request, serverName }: ExplainInput,
 ) =>
   request === undefined
     ? authorizeConnection(authorization, caller, destination, serverName)

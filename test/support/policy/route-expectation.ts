@@ -9,19 +9,21 @@ export function wrongIn(
   const wanted = cells.apps === "-" ? [] : cells.apps.split(" and ");
   const left = [...seen.apps];
   const missing = wanted.filter((one) => {
-    const at = left.findIndex((request) => isAsSaid(one, request));
+    const at = left.findIndex((request) => matchesCell(one, request));
     if (at >= 0) left.splice(at, 1);
     return at < 0;
   });
   if (missing.length > 0 || left.length > 0)
     return `apps got ${seen.apps.map(textOf).join(" and ") || "nothing"}`;
-  const isAnswered =
-    seen.client === undefined ? cells.client === "nothing" : isAsSaid(cells.client, seen.client);
-  return isAnswered ? undefined : `the client got ${seen.client ? textOf(seen.client) : "nothing"}`;
+  const isClientRight =
+    seen.client === undefined ? cells.client === "nothing" : matchesCell(cells.client, seen.client);
+  return isClientRight
+    ? undefined
+    : `the client got ${seen.client ? textOf(seen.client) : "nothing"}`;
 }
 
 /** The beginning of the line is enough for an app: `reviews GET /` is either of its versions. */
-function isAsSaid(cell: string, { what, fields, body, afterMs, port }: Seen): boolean {
+function matchesCell(cell: string, { what, fields, body, afterMs, port }: Seen): boolean {
   const [line = "", ...parts] = cell.split(/\s*;\s+/);
   const [name = "", ...rest] = line.split(" ");
   const [seenName = "", ...seenRest] = what.split(" ");

@@ -5,8 +5,8 @@ import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { CatalogEndpoint, CatalogService } from "../../../agent/api/session/session.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
-import type { PlacedRow } from "../base/table-sections.ts";
+import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
+import type { TableRow } from "../base/table-sections.ts";
 import { TextEnd } from "../base/text-stream.ts";
 import { MeshFixture } from "../mesh/mesh-fixture.ts";
 import { helloFor } from "../network/client-hello-bytes.ts";
@@ -107,7 +107,7 @@ const REST_MS = 500;
 export class RouteHost {
   readonly #mesh = new MeshFixture({ network: { latencyMs: 0 } });
   #requests: Seen[] = [];
-  #answers: readonly string[] = [];
+  #responses: readonly string[] = [];
   #startMs = 0;
 
   constructor(resources: readonly ResourceDocument[]) {
@@ -119,8 +119,8 @@ export class RouteHost {
       resources,
       services,
       endpoints: new Map(SERVICES.map((name) => [hostOf(name), endpointsOf(name)])),
-      slots: new SlotBook(0, 1_000).draft(),
-      ports: new PortBook().draft(),
+      slots: new SlotAllocator(0, 1_000).draft(),
+      ports: new PortAllocator().draft(),
     });
     this.#mesh.swapClient(snapshot);
     for (const [i, { name }] of APPS.entries())
@@ -129,10 +129,10 @@ export class RouteHost {
   }
 
   /** What the apps got for a row's request, and what its client got. */
-  ask({ row }: PlacedRow): { readonly apps: readonly Seen[]; readonly client: Seen | undefined } {
+  send({ row }: TableRow): { readonly apps: readonly Seen[]; readonly client: Seen | undefined } {
     const { caller = "page", request = "", port = "", service = "reviews" } = row;
     this.#requests = [];
-    this.#answers = (row["app answers"] || "200").split(" then ");
+    this.#responses = (row["app answers"] || "200").split(" then ");
     const client = new TextEnd();
     const [kind = "", name] = request.split(" ");
     const isHttp = kind !== "TCP" && kind !== "TLS";
@@ -182,8 +182,9 @@ export class RouteHost {
           const afterMs = this.#mesh.clock.nowMs() - this.#startMs;
           const { what, fields, body } = seenIn(text, afterMs);
           this.#requests.push({ what: `${app} ${what}`, fields, body, afterMs, port });
-          const answer = this.#answers[this.#requests.length - 1] ?? this.#answers.at(-1) ?? "200";
-          if (answer !== "nothing") end.send(answerText(answer, text.startsWith("HEAD ")));
+          const response =
+            this.#responses[this.#requests.length - 1] ?? this.#responses.at(-1) ?? "200";
+          if (response !== "nothing") end.send(responseText(response, text.startsWith("HEAD ")));
         }
       };
     });
@@ -204,8 +205,8 @@ function requestText(request: string, service: string): string {
 }
 
 /** `STATUS; name: value`. */
-function answerText(answer: string, isHead: boolean): string {
-  const [status = "", ...fields] = answer.split(/\s*;\s+/);
+function responseText(response: string, isHead: boolean): string {
+  const [status = "", ...fields] = response.split(/\s*;\s+/);
   return [`HTTP/1.1 ${status} `, ...fields, "content-length: 2", "", isHead ? "" : "ok"].join(
     "\r\n",
   );

@@ -24,13 +24,13 @@ export interface LoginIssuer {
 /** `urls`: of the config servers. `people`: claims by login name. `isSecure`: HTTPS, with a CA of its own. */
 export async function startLoginIssuer(
   urls: readonly string[],
-  people: { readonly [login: string]: object },
+  users: { readonly [login: string]: object },
   isSecure = false,
 ): Promise<LoginIssuer> {
   const port = await freePort();
   const url = `${isSecure ? "https" : "http"}://localhost:${port}`;
   const key = await issuerKey("login");
-  const provider = providerAt(url, key, urls, people);
+  const provider = providerAt(url, key, urls, users);
   const pem = isSecure ? await testServerPem(["localhost"]) : undefined;
   const issuer: LoginIssuer = {
     settings: {
@@ -63,7 +63,7 @@ function providerAt(
   url: string,
   key: JWK,
   urls: readonly string[],
-  people: { readonly [login: string]: object },
+  users: { readonly [login: string]: object },
 ): Provider {
   const { warn, info } = console; // it warns at length of its development defaults
   console.warn = console.info = () => {};
@@ -81,7 +81,7 @@ function providerAt(
       email: ["email", "email_verified"],
       profile: ["preferred_username", "groups", "realm_access"],
     },
-    findAccount: (_context, sub) => ({ accountId: sub, claims: () => ({ ...people[sub], sub }) }),
+    findAccount: (_context, sub) => ({ accountId: sub, claims: () => ({ ...users[sub], sub }) }),
     pkce: { required: () => true },
     ttl: Object.fromEntries(kinds.map((kind) => [kind, 600])),
     features: { deviceFlow: { enabled: true } },
@@ -95,16 +95,16 @@ export async function browse(start: string, login: string, caPem?: string): Prom
   const cookies = new Map<string, string>();
   let [url, form] = [new URL(start), undefined as URLSearchParams | undefined];
   for (let step = 0; step < 20 && url.origin === new URL(start).origin; step++) {
-    const answer = await fetch(url, {
+    const response = await fetch(url, {
       ...(form === undefined ? {} : { method: "POST", body: form }),
       ...(caPem === undefined ? {} : { tls: { ca: caPem } }),
       redirect: "manual",
       headers: { cookie: [...cookies.values()].join("; ") },
     });
-    for (const cookie of answer.headers.getSetCookie())
+    for (const cookie of response.headers.getSetCookie())
       cookies.set(cookie.split("=")[0] ?? "", cookie.split(";")[0] ?? "");
-    const page = await answer.text();
-    const location = answer.headers.get("location");
+    const page = await response.text();
+    const location = response.headers.get("location");
     const next = location ?? /<form[^>]* action="([^"]+)"/.exec(page)?.[1];
     if (next === undefined) break;
     const hidden = [...page.matchAll(/type="hidden" name="(\w+)" value="([^"]*)"/g)];

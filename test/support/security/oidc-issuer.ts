@@ -21,8 +21,8 @@ export async function issuerKey(kid: string): Promise<JWK> {
 export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcIssuer> {
   const { warn, info } = console; // it tells at length that it is made for production
   console.warn = console.info = () => {};
-  const place = port === 0 ? await freePort() : port;
-  const url = `http://127.0.0.1:${place}`;
+  const listenPort = port === 0 ? await freePort() : port;
+  const url = `http://127.0.0.1:${listenPort}`;
   const provider = new Provider(url, {
     jwks: { keys: [...keys] as never },
     clients: ["web", "batch"].map((client_id) => ({
@@ -47,13 +47,13 @@ export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcI
       },
     },
   });
-  const server = provider.listen(place, "127.0.0.1");
+  const server = provider.listen(listenPort, "127.0.0.1");
   await new Promise((resolve) => server.once("listening", resolve));
   Object.assign(console, { warn, info });
   return {
     url,
     token: async (client, audience = "orders", scope = "read") => {
-      const answer = await fetch(`${url}/token`, {
+      const response = await fetch(`${url}/token`, {
         method: "POST",
         headers: { authorization: `Basic ${btoa(`${client}:${SECRET}`)}` },
         body: new URLSearchParams({
@@ -62,8 +62,8 @@ export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcI
           resource: `urn:${audience}`,
         }),
       });
-      const { access_token: token } = (await answer.json()) as { access_token?: string };
-      if (token === undefined) throw new Error(`the issuer gave no token: ${answer.status}`);
+      const { access_token: token } = (await response.json()) as { access_token?: string };
+      if (token === undefined) throw new Error(`the issuer gave no token: ${response.status}`);
       return token;
     },
     stop: () =>

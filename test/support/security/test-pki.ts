@@ -4,13 +4,13 @@ import * as x509 from "@peculiar/x509";
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
-export interface TestAuthority {
+export interface TestCa {
   readonly pem: string;
   readonly certificate: x509.X509Certificate;
   readonly keys: CryptoKeyPair;
 }
 
-export async function testAuthority(name = "test root"): Promise<TestAuthority> {
+export async function testCa(name = "test root"): Promise<TestCa> {
   const keys = (await crypto.subtle.generateKey(ALGORITHM, true, [
     "sign",
     "verify",
@@ -65,7 +65,7 @@ export interface TestLeaf {
 
 /** The authority's list of revoked certificates, PEM. */
 export async function testRevocations(
-  { certificate, keys }: TestAuthority,
+  { certificate, keys }: TestCa,
   revoked: readonly string[],
 ): Promise<string> {
   const list = await x509.X509CrlGenerator.create({
@@ -95,7 +95,7 @@ const RSA = {
 
 /** A leaf for these URIs, host names and addresses; valid from one hour ago until `expiresInMs` from now. */
 export async function testLeaf(
-  authority: TestAuthority,
+  ca: TestCa,
   uris: readonly string[],
   expiresInMs = 3_600_000,
   keyType: "P-256" | "RSA" = "P-256",
@@ -106,10 +106,10 @@ export async function testLeaf(
   ])) as CryptoKeyPair;
   const certificate = await x509.X509CertificateGenerator.create({
     subject: "",
-    issuer: authority.certificate.subject,
+    issuer: ca.certificate.subject,
     notBefore: new Date(Date.now() - 3_600_000),
     notAfter: new Date(Date.now() + expiresInMs),
-    signingKey: authority.keys.privateKey,
+    signingKey: ca.keys.privateKey,
     publicKey: keys.publicKey,
     signingAlgorithm: ALGORITHM,
     extensions: [

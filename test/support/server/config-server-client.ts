@@ -19,20 +19,20 @@ export interface Credentials {
   readonly cert: string;
   readonly key: string;
 }
-export interface Answer<T> {
+export interface ApiResponse<T> {
   readonly status: number;
   readonly body: T & ApiError;
   readonly headers: IncomingHttpHeaders;
 }
 
 /** One request on a connection of its own, or of `as.agent`. */
-export function ask<T>(
+export function apiRequest<T>(
   server: ServerAddress,
   method: string,
   path: string,
   body?: unknown,
   as: { readonly operator?: string; readonly host?: Credentials; readonly agent?: Agent } = {},
-): Promise<Answer<T>> {
+): Promise<ApiResponse<T>> {
   return new Promise((resolve, reject) => {
     const outgoing = request(
       server.url + path,
@@ -101,7 +101,7 @@ export class TestAgent {
   }
 
   hello(host: string, parts: object = {}): void {
-    this.say({
+    this.send({
       type: "hello",
       agentVersion: "0.1.0",
       host,
@@ -113,7 +113,7 @@ export class TestAgent {
     });
   }
 
-  say(message: object): void {
+  send(message: object): void {
     this.socket.send(JSON.stringify(message));
   }
 

@@ -96,15 +96,15 @@ export class TestConsul {
       { stdio: ["ignore", "pipe", "pipe"] },
     );
     this.#child = child;
-    let said = "";
+    let output = "";
     for (const stream of [child.stdout, child.stderr])
       stream.on("data", (text: Buffer) => {
-        said = (said + text.toString()).slice(-4_000);
+        output = (output + text.toString()).slice(-4_000);
       });
     const deadline = performance.now() + READY_WITHIN_MS;
     while (!(await this.#hasLeader())) {
       if (child.exitCode !== null || performance.now() > deadline)
-        throw new Error(`Consul did not come up: ${said.slice(-600)}`);
+        throw new Error(`Consul did not come up: ${output.slice(-600)}`);
       await new Promise((resolve) => setTimeout(resolve, 50));
     }
   }
@@ -136,7 +136,7 @@ export class TestConsul {
   }
 
   /** Its HTTP API as any other client of it would use it. Throws for what is not 2xx. */
-  async ask<T>(method: string, path: string, body?: unknown): Promise<T> {
+  async request<T>(method: string, path: string, body?: unknown): Promise<T> {
     const json = body === undefined ? undefined : JSON.stringify(body);
     const { status, text } = await exchange(this.url, method, path, json, this.managementToken);
     if (status < 200 || status > 299) throw new Error(`${method} ${path}: ${status} ${text}`);
@@ -170,14 +170,14 @@ export class TestConsul {
       else if (performance.now() > deadline) throw new Error(`no ACL bootstrap: ${text}`);
       else await new Promise((resolve) => setTimeout(resolve, 50));
     }
-    await this.ask("PUT", "/v1/agent/token/agent", { Token: this.managementToken });
+    await this.request("PUT", "/v1/agent/token/agent", { Token: this.managementToken });
   }
 
   /** A token that may do what these rules say. */
   async tokenFor(name: string, rules: string): Promise<string> {
-    await this.ask("PUT", "/v1/acl/policy", { Name: name, Rules: rules });
+    await this.request("PUT", "/v1/acl/policy", { Name: name, Rules: rules });
     const token = { Policies: [{ Name: name }] };
-    const made = await this.ask<{ SecretID: string }>("PUT", "/v1/acl/token", token);
+    const made = await this.request<{ SecretID: string }>("PUT", "/v1/acl/token", token);
     return made.SecretID;
   }
 

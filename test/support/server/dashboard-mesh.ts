@@ -6,7 +6,7 @@ import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import type { ApiError } from "../../../agent/api/session/session.ts";
 import { embeddedFile } from "../../../registry/store/open-embedded.ts";
 import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { testAuthority, testLeaf } from "../security/test-pki.ts";
+import { testCa, testLeaf } from "../security/test-pki.ts";
 import type { ServerAddress } from "./config-server-client.ts";
 import { ReportingMesh, TRUST_DOMAIN } from "./reporting-mesh.ts";
 
@@ -68,12 +68,12 @@ export async function viewedMesh(): Promise<ReportingMesh> {
   await mesh.joinAs("vm2", "10.0.0.2", { speaks: ["reports"], agentVersion: "1.9.0" }, "orders");
   await mesh.joinAs("vm3", "10.0.0.3", { agentVersion: "0.1.0" });
   const { certificates, keyPem: key } = await testLeaf(
-    await testAuthority(),
+    await testCa(),
     ["shop.example.com"],
     120 * HOUR_MS,
   );
-  const authorities = (await testAuthority("clients")).pem;
-  await mesh.ask("PUT", "/v1/credentials/shop", {
+  const authorities = (await testCa("clients")).pem;
+  await mesh.request("PUT", "/v1/credentials/shop", {
     certificate: certificates.join("\n"),
     key,
     authorities,
@@ -130,7 +130,7 @@ export async function openViews(server: ServerAddress, token: string) {
     );
   const { cookie } = await send("login", { origin: server.url }, JSON.stringify({ token }));
   return async <T>(path: string) => {
-    const answer = await send(`views/${path}`, { cookie });
-    return { ...answer, body: JSON.parse(answer.text) as T & ApiError };
+    const response = await send(`views/${path}`, { cookie });
+    return { ...response, body: JSON.parse(response.text) as T & ApiError };
   };
 }

@@ -8,9 +8,9 @@ import type { Timers } from "../../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
 import { createCsr } from "../../../agent/pki/x509.ts";
-import { ABSENCE_LOOK_MS } from "../../../registry/controllers/absent-hosts.ts";
+import { ABSENCE_CHECK_MS } from "../../../registry/controllers/absent-hosts.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "../../../registry/registry.ts";
-import { ask, type Credentials, TestAgent } from "./config-server-client.ts";
+import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";
 /** Shorter than what the server takes for a stall. */
@@ -20,7 +20,7 @@ export class GroupServer {
   registry!: Registry;
   operator = "";
   #aheadMs = 0;
-  readonly #looks = new Set<() => unknown>();
+  readonly #polls = new Set<() => unknown>();
   readonly #agents: TestAgent[] = [];
 
   static async start(stateDir: string, more: Partial<RegistryConfig> = {}): Promise<GroupServer> {
@@ -28,9 +28,9 @@ export class GroupServer {
     const [clock, real] = [systemClock(), systemTimers()];
     const timers: Timers = {
       after: (ms, task, slackMs) => {
-        if (ms !== ABSENCE_LOOK_MS) return real.after(ms, task, slackMs);
-        server.#looks.add(task);
-        return { cancel: () => void server.#looks.delete(task) };
+        if (ms !== ABSENCE_CHECK_MS) return real.after(ms, task, slackMs);
+        server.#polls.add(task);
+        return { cancel: () => void server.#polls.delete(task) };
       },
     };
     const listen = { address: "127.0.0.1", port: 0 };
@@ -58,14 +58,14 @@ export class GroupServer {
   async pass(ms: number): Promise<void> {
     for (let passedMs = 0; passedMs < ms; passedMs += STEP_MS) {
       this.#aheadMs += STEP_MS;
-      const due = [...this.#looks];
-      this.#looks.clear();
-      for (const look of due) await look();
+      const due = [...this.#polls];
+      this.#polls.clear();
+      for (const poll of due) await poll();
     }
   }
 
   operate<T>(method: string, path: string, body?: unknown) {
-    return ask<T>(this.registry, method, path, body, { operator: this.operator });
+    return apiRequest<T>(this.registry, method, path, body, { operator: this.operator });
   }
 
   async names(): Promise<readonly string[]> {
@@ -91,7 +91,12 @@ export class GroupServer {
     if (!token.ok) throw new Error(token.error);
     const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
     const request = { secret: token.value.secret, host, csr: csrPem, ...extra };
-    const { status, body } = await ask<JoinResponse>(this.registry, "POST", "/v1/join", request);
+    const { status, body } = await apiRequest<JoinResponse>(
+      this.registry,
+      "POST",
+      "/v1/join",
+      request,
+    );
     const own: Credentials = { cert: body.certificates?.join("") ?? "", key: keyPem };
     return { outcome: status === 200 ? "ok" : body.error.code, own };
   }
@@ -103,7 +108,7 @@ export class GroupServer {
     await agent.opened();
     agent.hello(host);
     const { bodies, manifest } = await agent.manifest();
-    agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+    agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
     return { agent, bodies };
   }
 }

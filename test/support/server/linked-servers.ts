@@ -9,7 +9,7 @@ import { VirtualClock } from "../base/virtual-clock.ts";
 import { TRUST_DOMAIN } from "./reporting-mesh.ts";
 
 type Topics = Parameters<typeof shareRoutes>[1];
-type Answerer = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
+type Handler = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 
 export const verified = (identity: string): Peer => ({
   ...{ is: "verified", identity, serial: "1" },
@@ -21,7 +21,7 @@ export const idOf = (name: string): string => Buffer.from(name).toString("hex").
 export class LinkedServers {
   readonly clock = new VirtualClock();
   /** By host name. A test may replace or delete one. */
-  readonly answerers = new Map<string, Answerer>();
+  readonly handlers = new Map<string, Handler>();
   /** `FROM>TO/PATH` of each request. */
   readonly sent: string[] = [];
   /** The host names of each server that the others know of. */
@@ -34,27 +34,30 @@ export class LinkedServers {
       servers: () => this.listed.filter(([first]) => first !== name).map((all) => all.map(urlOf)),
       post: async (url, body) => {
         this.sent.push(`${name}>${url.hostname}${url.pathname}`);
-        const answer = await this.post(url, body, verified(serverIdentity(TRUST_DOMAIN)));
-        if (answer === undefined) return err({ is: "unreachable" });
-        return answer.ok ? ok(await answer.json()) : err({ is: "refused", status: answer.status });
+        const response = await this.post(url, body, verified(serverIdentity(TRUST_DOMAIN)));
+        if (response === undefined) return err({ is: "unreachable" });
+        return response.ok
+          ? ok(await response.json())
+          : err({ is: "refused", status: response.status });
       },
     });
   }
 
   serve(name: string, topics: Topics): void {
     this.listed = [...this.listed, [name]];
-    this.answerers.set(name, shareRoutes({ trustDomain: TRUST_DOMAIN, ownId: idOf(name) }, topics));
+    this.handlers.set(name, shareRoutes({ trustDomain: TRUST_DOMAIN, ownId: idOf(name) }, topics));
   }
 
   async post(url: URL, body: object, peer: Peer): Promise<Response | undefined> {
     const request = new Request(url.href, { method: "POST", body: JSON.stringify(body) });
-    return this.answerers.get(url.hostname)?.fetch(request, { peer, remoteAddress: undefined });
+    return this.handlers.get(url.hostname)?.fetch(request, { peer, remoteAddress: undefined });
   }
 
   /** Second by second, so that requests end before their deadlines. */
   async pass(seconds: number): Promise<void> {
     for (let i = 0; i < seconds; i++) {
-      for (let turn = 0; turn < 8; turn++) await new Promise((resolve) => setImmediate(resolve));
+      for (let iteration = 0; iteration < 8; iteration++)
+        await new Promise((resolve) => setImmediate(resolve));
       this.clock.pass(1_000);
     }
   }

@@ -21,7 +21,7 @@ export class MesosMaster {
   /** Requests that came. */
   readonly seen = { calls: 0 };
   readonly #subscribers = new Set<ServerResponse>();
-  readonly #server = createServer((request, response) => void this.#answer(request, response));
+  readonly #server = createServer((request, response) => void this.#respond(request, response));
 
   /** On a unix socket, or on a free port of loopback. Resolves to `HOST:PORT` of the latter. */
   async listen(path?: string): Promise<string> {
@@ -59,7 +59,7 @@ export class MesosMaster {
     this.#server.close();
   }
 
-  async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  async #respond(request: IncomingMessage, response: ServerResponse): Promise<void> {
     const call = JSON.parse(Buffer.concat(await Array.fromAsync(request)).toString() || "{}");
     this.seen.calls++;
     const status = this.#statusFor(request, call);

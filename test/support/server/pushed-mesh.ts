@@ -70,7 +70,7 @@ export class PushedAgent {
   /** The running version. */
   running: Pick<Manifest, "epoch" | "version" | "units"> = { epoch: 0, version: 0, units: [] };
   /** All messages since the last take(). */
-  #heard: string[] = [];
+  #received: string[] = [];
   isRefusing = false;
   readonly faults: string[] = [];
   readonly #reader: DeltaReader | undefined;
@@ -91,17 +91,17 @@ export class PushedAgent {
       { host: this.host, remoteAddress: undefined },
       {
         send: async (text) => {
-          this.#heard.push(text);
+          this.#received.push(text);
           const message = parseServerMessage(text);
           if (message.ok) work = work.then(() => this.#read(message.value));
           else this.faults.push(message.error);
         },
         close: (_code, reason) => void this.faults.push(reason),
-        answers: async () => false,
+        isAlive: async () => false,
       },
     );
     this.#session = session;
-    const { units, speaks } = this.#reader?.greeting(this.running.units) ?? {
+    const { units, speaks } = this.#reader?.startSession(this.running.units) ?? {
       ...this.running,
       speaks: [],
     };
@@ -116,9 +116,9 @@ export class PushedAgent {
   }
 
   take(): string[] {
-    const heard = this.#heard;
-    this.#heard = [];
-    return heard;
+    const received = this.#received;
+    this.#received = [];
+    return received;
   }
 
   async #read(message: ServerMessage): Promise<void> {
@@ -129,18 +129,18 @@ export class PushedAgent {
       const held = new Set([...this.running.units, ...this.#arrived]);
       if (!manifest.units.every((hash) => held.has(hash))) this.faults.push("a unit is missing");
       this.#arrived.clear();
-      this.#answer(manifest);
+      this.#reply(manifest);
     } else if (message.type === "delta") {
       const read = await this.#reader?.read(message, this.running.units);
-      if (read?.ok) this.#answer(read.value.manifest);
+      if (read?.ok) this.#reply(read.value.manifest);
       else this.faults.push(read?.error ?? "an unasked delta");
     }
   }
 
-  #answer({ epoch, version, units }: Manifest): void {
+  #reply({ epoch, version, units }: Manifest): void {
     if (!this.isRefusing) this.running = { epoch, version, units };
-    const answer = this.isRefusing ? { type: "nack", reasons: ["no"] } : { type: "ack" };
-    this.#session?.receive(JSON.stringify({ ...answer, epoch, version }));
+    const reply = this.isRefusing ? { type: "nack", reasons: ["no"] } : { type: "ack" };
+    this.#session?.receive(JSON.stringify({ ...reply, epoch, version }));
   }
 }
 

@@ -1,6 +1,6 @@
 // A config server's mesh in memory whose agents' answers to a Recall are the test's. `shop/cart` runs on vm1, and `bank/pay` on vm2.
 import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
-import type { Recall } from "../../../agent/api/session/recordings.ts";
+import type { RecordingQuery } from "../../../agent/api/session/recordings.ts";
 import { err, ok } from "../../../agent/base/result.ts";
 import { SqliteStore } from "../../../registry/store/sqlite.ts";
 import { documentOf, PushedMesh } from "./pushed-mesh.ts";
@@ -20,8 +20,8 @@ export function workloadOf(ref: string, host: string, services = [ref.split("/")
 
 export class RecordedMesh extends PushedMesh {
   /** A text is the agent's error. */
-  answer: (host: string, recall: Recall) => readonly unknown[] | string = () => [];
-  readonly asked: string[] = [];
+  reply: (host: string, recall: RecordingQuery) => readonly unknown[] | string = () => [];
+  readonly queried: string[] = [];
 
   static async start(): Promise<RecordedMesh> {
     const made = new RecordedMesh(new SqliteStore({ path: ":memory:", epoch: 1 }));
@@ -30,8 +30,8 @@ export class RecordedMesh extends PushedMesh {
     await made.join("vm2", ["bank/pay"], "10.0.0.2");
     await made.put(workloadOf("shop/cart", "vm1"), workloadOf("bank/pay", "vm2"));
     made.hub.watch = async (host, recall) => {
-      made.asked.push(host);
-      const lines = made.answer(host, recall as Recall);
+      made.queried.push(host);
+      const lines = made.reply(host, recall as RecordingQuery);
       if (typeof lines === "string") return err(lines);
       const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
       return ok({ ...rest, lines: lines.map((line) => JSON.stringify(line)) });

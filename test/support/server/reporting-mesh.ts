@@ -20,7 +20,7 @@ import { createCsr } from "../../../agent/pki/x509.ts";
 import { type Registry, startRegistry } from "../../../registry/registry.ts";
 import { embeddedFile } from "../../../registry/store/open-embedded.ts";
 import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { ask, type Credentials, TestAgent } from "./config-server-client.ts";
+import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";
 const identityOf = (workload: string): string =>
@@ -31,13 +31,13 @@ interface Offsets {
   jumpedMs: number;
 }
 
-type Question = Extract<ServerMessage, { type: "decision" }>;
+type DecisionQuery = Extract<ServerMessage, { type: "decision" }>;
 
 export class ReportingMesh {
   readonly #directory: string;
   readonly #agents = new Map<string, TestAgent>();
   readonly #credentials = new Map<string, Credentials>();
-  readonly #asked = new Map<string, (question: Question) => void>();
+  readonly #decisionWaiters = new Map<string, (nextDecisionQuery: DecisionQuery) => void>();
   readonly #clock: Offsets;
   #nextUid = 20_000;
   /** The answer of each host to the server's question for a report. */
@@ -91,14 +91,14 @@ export class ReportingMesh {
     rmSync(this.#directory, { recursive: true });
   }
 
-  ask<T>(method: string, path: string, body?: unknown) {
-    return ask<T>(this.registry, method, path, body, { operator: this.operatorToken });
+  request<T>(method: string, path: string, body?: unknown) {
+    return apiRequest<T>(this.registry, method, path, body, { operator: this.operatorToken });
   }
 
   /** With a joined host's certificate. */
-  askAs<T>(host: string, method: string, path: string, body?: unknown) {
+  requestAs<T>(host: string, method: string, path: string, body?: unknown) {
     const credentials = this.#credentials.get(host);
-    return ask<T>(this.registry, method, path, body, credentials && { host: credentials });
+    return apiRequest<T>(this.registry, method, path, body, credentials && { host: credentials });
   }
 
   /** Every name a service of its own, backed by the workload of that name on `host`; one document's text each. */
@@ -118,7 +118,7 @@ export class ReportingMesh {
   }
 
   async apply(documents: readonly object[]): Promise<void> {
-    const applied = await this.ask("POST", "/v1/apply", { documents });
+    const applied = await this.request("POST", "/v1/apply", { documents });
     if (applied.status !== 200) throw new Error(JSON.stringify(applied.body));
   }
 
@@ -136,12 +136,12 @@ export class ReportingMesh {
   ): Promise<void> {
     const serviceAccounts = accounts.map((one) => (one.includes("/") ? one : `default/${one}`));
     const grant = { host, serviceAccounts, ttlSeconds: 600, address };
-    const made = await this.ask<{ token: string }>("POST", "/v1/tokens", grant);
+    const made = await this.request<{ token: string }>("POST", "/v1/tokens", grant);
     const token = parseJoinToken(made.body.token);
     if (!token.ok) throw new Error(token.error);
     const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
     const body = { secret: token.value.secret, host, csr: csrPem };
-    const joined = await ask<JoinResponse>(this.registry, "POST", "/v1/join", body);
+    const joined = await apiRequest<JoinResponse>(this.registry, "POST", "/v1/join", body);
     if (joined.status !== 200) throw new Error(JSON.stringify(joined.body));
     const credentials = { cert: joined.body.certificates.join(""), key: keyPem };
     this.#credentials.set(host, credentials);
@@ -153,22 +153,22 @@ export class ReportingMesh {
   }
 
   /** Tells it now; resolves when the server has heard it. */
-  async tell(host: string, edges: readonly EdgeSample[], overMs = 60_000): Promise<void> {
+  async report(host: string, edges: readonly EdgeSample[], overMs = 60_000): Promise<void> {
     const report: EdgeReport = { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted: 0 };
-    this.agent(host).say(report);
-    await this.heard(host);
+    this.agent(host).send(report);
+    await this.flush(host);
   }
 
   /** A steady traffic that fills every window up to a minute: each edge's sample again and again, for three minutes. */
-  async steady(told: { readonly [host: string]: readonly EdgeSample[] }): Promise<void> {
+  async steady(samples: { readonly [host: string]: readonly EdgeSample[] }): Promise<void> {
     for (let minute = 0; minute < 3; minute++) {
       this.pass(60_000);
-      for (const [host, edges] of Object.entries(told)) await this.tell(host, edges);
+      for (const [host, edges] of Object.entries(samples)) await this.report(host, edges);
     }
   }
 
   /** The server has read what this host said: it answers pings in order. */
-  heard(host: string): Promise<void> {
+  flush(host: string): Promise<void> {
     const { socket } = this.agent(host);
     return new Promise((resolve, reject) => {
       const onClose = (): void => reject(new Error(`the session of ${host} ended`));
@@ -186,17 +186,17 @@ export class ReportingMesh {
   async #acknowledge(host: string, agent: TestAgent): Promise<void> {
     while (agent.closed === undefined) {
       const message = await agent.next();
-      if (message?.type === "decision") this.#asked.get(host)?.(message);
-      if (message?.type === "report") agent.say({ ...message, answer: this.reports.get(host) });
+      if (message?.type === "decision") this.#decisionWaiters.get(host)?.(message);
+      if (message?.type === "report") agent.send({ ...message, answer: this.reports.get(host) });
       if (message?.type !== "manifest") continue;
       const { epoch, version } = JSON.parse(message.manifest.payload) as Manifest;
-      agent.say({ type: "ack", epoch, version });
+      agent.send({ type: "ack", epoch, version });
     }
   }
 
   /** The next that the host is asked about a decision. */
-  question(host: string): Promise<Question> {
-    return new Promise((resolve) => this.#asked.set(host, resolve));
+  nextDecisionQuery(host: string): Promise<DecisionQuery> {
+    return new Promise((resolve) => this.#decisionWaiters.set(host, resolve));
   }
 
   agent(host: string): TestAgent {

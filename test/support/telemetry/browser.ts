@@ -12,22 +12,22 @@ export const CHROMIUM = "/usr/bin/chromium";
 export interface Browser {
   readonly page: Page;
   /** Whatever the page complained of: console errors, refused loads, uncaught errors. */
-  readonly complaints: string[];
+  readonly errors: string[];
   /** Every URL it asked for. */
-  readonly asked: string[];
+  readonly requested: string[];
   close(): Promise<void>;
 }
 
 export async function openBrowser(
   server: ServerAddress,
-  look: {
+  appearance: {
     readonly colorScheme?: "light" | "dark";
     readonly viewport?: { width: number; height: number };
   } = {},
 ): Promise<Browser> {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-chromium-"));
   const browser = await launchBrowser(directory, {
-    ...look,
+    ...appearance,
     args: [`--ignore-certificate-errors-spki-list=${caKeyHash(server)}`],
   });
   return {
@@ -68,18 +68,18 @@ export async function launchBrowser(
     ],
   });
   const page = context.pages()[0] ?? (await context.newPage());
-  const complaints: string[] = [];
-  const asked: string[] = [];
+  const errors: string[] = [];
+  const requested: string[] = [];
   page.on("console", (message) => {
-    if (message.type() === "error") complaints.push(message.text());
+    if (message.type() === "error") errors.push(message.text());
   });
-  page.on("pageerror", (error) => complaints.push(error.message));
-  page.on("request", (request) => asked.push(request.url()));
-  page.on("websocket", (socket) => asked.push(socket.url()));
+  page.on("pageerror", (error) => errors.push(error.message));
+  page.on("request", (request) => requested.push(request.url()));
+  page.on("websocket", (socket) => requested.push(socket.url()));
   return {
     page,
-    complaints,
-    asked,
+    errors,
+    requested,
     close: () => context.close(),
   };
 }

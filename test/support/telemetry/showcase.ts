@@ -2,7 +2,11 @@
 // The server is real; the traffic is made up and reported over real sessions.
 import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
 import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "../../../agent/api/session/edges.ts";
-import { edgeKeyOf, type FailedCall, type Recall } from "../../../agent/api/session/recordings.ts";
+import {
+  edgeKeyOf,
+  type FailedCall,
+  type RecordingQuery,
+} from "../../../agent/api/session/recordings.ts";
 import type { ServerMessage } from "../../../agent/api/session/session.ts";
 import { SPEAKS_WATCHES } from "../../../agent/api/session/watches.ts";
 import { ReportingMesh, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
@@ -52,12 +56,12 @@ export function company(): Promise<Showcase> {
       return team === "payments" && part === "ledger" ? { ...call, trouble: "failing" } : call;
     });
     const others = [teams[2 * t + 1], teams[2 * t + 2], t % 3 === 2 ? teams[t + 1] : undefined];
-    const outside = others.flatMap((other, i) =>
+    const crossTeam = others.flatMap((other, i) =>
       other === undefined
         ? []
         : { from: at(i + 1), to: `${other}/${other}-api`, perSecond: 60 - t },
     );
-    return [...inside, ...outside];
+    return [...inside, ...crossTeam];
   });
   return start(calls, 15);
 }
@@ -74,15 +78,15 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
       const message = JSON.parse(String(data)) as ServerMessage;
       if (message.type !== "watch") return;
       const nowMs = Date.now() + minutes * MINUTE_MS;
-      const found = recalled(message.watch as Recall, calls, names, host, nowMs);
+      const found = recalled(message.watch as RecordingQuery, calls, names, host, nowMs);
       const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
-      const answer = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
-      agent.say({ type: "watch", turn: message.turn, answer });
+      const reply = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
+      agent.send({ type: "watch", turn: message.turn, answer: reply });
     });
   }
   const report = async (minutesAgo: number, overMs: number): Promise<void> => {
     for (const [host, own] of Map.groupBy(calls, ({ from }) => hostOf(from)))
-      await mesh.tell(
+      await mesh.report(
         host,
         own.map((call) => sampleOf(call, minutesAgo, overMs)),
         overMs,
@@ -135,7 +139,7 @@ const PATHS = ["/charges", "/refunds/8841", `/receipts/${"5f0c1d9e".repeat(12)}`
 
 /** A host's answer to the flight recorder: three calls for each troubled edge. `names`: all workloads, in the order of their ports. */
 function recalled(
-  { kind, edge }: Recall,
+  { kind, edge }: RecordingQuery,
   calls: readonly Call[],
   names: readonly string[],
   host: string,
@@ -144,11 +148,11 @@ function recalled(
   return calls.flatMap((call, c) => {
     const { source, destination, service } = sampleOf(call, 0, 0);
     const isRefused = call.trouble === "refused";
-    const isAsked =
+    const isRequested =
       kind === "refusals"
         ? isRefused && hostOf(call.to) === host
         : edge === edgeKeyOf("source", source, source.identity, service);
-    if (!isAsked) return [];
+    if (!isRequested) return [];
     const [address, port] = ["10.0.0.1", 8_000 + names.indexOf(call.to)];
     return PATHS.map((path, i): FailedCall | DecisionRecord => {
       const decision: DecisionRecord = {

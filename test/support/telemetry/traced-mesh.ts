@@ -1,11 +1,11 @@
 // The two hosts of test/support/mesh/document-mesh.ts with tracers, an app behind `server`, and a receiver of OTLP/JSON at `otel.example`.
 import { expect } from "bun:test";
 import { SeededRandom } from "../../../agent/base/clock.ts";
+import { ExternalTraceLimiter } from "../../../agent/proxy/telemetry/external-traces.ts";
 import { OtlpExporter } from "../../../agent/proxy/telemetry/otlp-exporter.ts";
-import { OutsideTraces } from "../../../agent/proxy/telemetry/outside-traces.ts";
 import { Tracer } from "../../../agent/proxy/telemetry/tracer.ts";
 import { bytesOfLatin1 } from "../http/naive-http1.ts";
-import { answerEach, OK } from "../http/one-hop.ts";
+import { OK, respondEach } from "../http/one-hop.ts";
 import { DocumentMesh } from "../mesh/document-mesh.ts";
 import { serve } from "../mesh/external-service.ts";
 import type { Host } from "../mesh/mesh-fixture.ts";
@@ -31,10 +31,10 @@ spec:
 `;
 
 /** `place`: `NAMESPACE/NAME`. `spec`: its fields on one line. */
-export const telemetryDocument = (place: string, spec: string): string => `---
+export const telemetryDocument = (ref: string, spec: string): string => `---
 apiVersion: telemetry.istio.io/v1
 kind: Telemetry
-metadata: { namespace: ${place.replace("/", ", name: ")} }
+metadata: { namespace: ${ref.replace("/", ", name: ")} }
 spec: { ${spec} }
 `;
 
@@ -52,17 +52,17 @@ export class TracedMesh extends DocumentMesh {
   readonly spans: SeenSpan[] = [];
   readonly exportedAtMs: number[] = [];
   /** Undefined: the receiver stays silent. */
-  receiverAnswers: string | undefined = OK;
-  appAnswers = OK;
+  receiverResponse: string | undefined = OK;
+  appResponse = OK;
   /** Heads of the requests that reached the app. */
   readonly heads: string[] = [];
 
   constructor(documents: string, provider = providerDocuments()) {
     super(provider + documents, { network: { latencyMs: 1 } });
     const app: Parameters<typeof serve>[2] = (end, nth) => {
-      const answer = answerEach(this.appAnswers)(end, nth);
-      if (answer !== undefined) this.heads.push(`${end.text.split("\r\n\r\n").at(-2)}\r\n`);
-      return answer;
+      const response = respondEach(this.appResponse)(end, nth);
+      if (response !== undefined) this.heads.push(`${end.text.split("\r\n\r\n").at(-2)}\r\n`);
+      return response;
     };
     serve(this, 8080, app, "10.0.0.2");
     serve(this, 80, (end) => this.#receive(end), "192.0.2.9");
@@ -74,9 +74,9 @@ export class TracedMesh extends DocumentMesh {
       ["ZONE", "north"],
       ["OTEL_RESOURCE_ATTRIBUTES", "team=a%2Cb+c, service.name=other"],
     ]);
-    plane.context.traceGate = new OutsideTraces(plane.deps);
+    plane.context.traceGate = new ExternalTraceLimiter(plane.deps);
     plane.context.tracer = new Tracer({
-      ...{ plane, exporter, random: new SeededRandom(seed + 10) },
+      ...{ proxy: plane, exporter, random: new SeededRandom(seed + 10) },
       preciseWallMs: () => this.clock.wallMs(),
       variable: (name) => environment.get(name),
     });
@@ -90,11 +90,11 @@ export class TracedMesh extends DocumentMesh {
     const body = bytesOfLatin1(end.take().slice(start));
     this.spans.push(...spansIn(new TextDecoder("utf-8", { fatal: true }).decode(body)));
     this.exportedAtMs.push(this.clock.nowMs());
-    return this.receiverAnswers;
+    return this.receiverResponse;
   }
 
   /** `client` calls `server`, and the spans have time to arrive. Returns the app's view of the head. `lines`: as latin1, without CRLF. */
-  ask(lines: readonly string[] = [], { target = "/", times = 1, waitMs = 1_500 } = {}): string {
+  request(lines: readonly string[] = [], { target = "/", times = 1, waitMs = 1_500 } = {}): string {
     const client = this.dial("server.default.mesh", 80);
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...lines, "", ""].join("\r\n");
     client.send(bytesOfLatin1(head.repeat(times)));

@@ -3,9 +3,9 @@ import { SharedSlots } from "../../../agent/base/slots.ts";
 import { rateOf, takeToken } from "../../../agent/resilience/token-bucket.ts";
 
 declare function postMessage(granted: number): void;
-declare const self: { onmessage: ((event: { data: Asked }) => void) | null };
+declare const self: { onmessage: ((event: { data: Params }) => void) | null };
 
-interface Asked {
+interface Params {
   readonly memory: SharedArrayBuffer;
   readonly burst: number;
   readonly asks: number;

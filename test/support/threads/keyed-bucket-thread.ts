@@ -3,9 +3,9 @@ import { KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { rateOf } from "../../../agent/resilience/token-bucket.ts";
 
 declare function postMessage(granted: number): void;
-declare const self: { onmessage: ((event: { data: Asked }) => void) | null };
+declare const self: { onmessage: ((event: { data: Params }) => void) | null };
 
-interface Asked {
+interface Params {
   readonly memory: SharedArrayBuffer;
   readonly seed: readonly [number, number];
   /** Of one Int32: how often a thread came to the next key. */

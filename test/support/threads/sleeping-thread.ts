@@ -2,7 +2,7 @@
 import { lookup } from "node:dns/promises";
 import { readFile } from "node:fs/promises";
 import { Loop } from "../../../agent/os/loop/loop.ts";
-import { RUNTIME_TURNS } from "../../../agent/os/sys/runtime.ts";
+import { RUNTIME_ITERATIONS } from "../../../agent/os/sys/runtime.ts";
 import { CELLS, type Order, type Work } from "./sleeping-thread-commands.ts";
 
 declare function postMessage(state: "started"): void;
@@ -42,12 +42,12 @@ Object.assign(loop.libc, {
 
 /** `holds`: in the last turn, after the loop has asked for events, the thread waits until the test has sent a message. */
 function turn(turns: number, holds: boolean): void {
-  let left = turns + RUNTIME_TURNS;
-  loop.onTurnEnd = () => {
-    if (--left >= RUNTIME_TURNS - 1) loop.yieldSoon();
-    if (left >= RUNTIME_TURNS) loop.again({ onReady: () => {} }); // no sleep between the turns
+  let left = turns + RUNTIME_ITERATIONS;
+  loop.onIterationEnd = () => {
+    if (--left >= RUNTIME_ITERATIONS - 1) loop.yieldSoon();
+    if (left >= RUNTIME_ITERATIONS) loop.again({ onReady: () => {} }); // no sleep between the turns
     if (left > 0) return;
-    loop.onTurnEnd = () => {};
+    loop.onIterationEnd = () => {};
     done();
     if (holds) Atomics.wait(cells, CELLS.released, 0, NO_TICK_MS);
     set(CELLS.released, 0);

@@ -4,8 +4,15 @@ import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts/hosts.
 import type { ImageRecipe } from "../support/base-image.ts";
 import { Machine } from "../support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "../support/mesh.ts";
-import { CONTAINER, type Habit, openPorts } from "./habit.ts";
-import { type Asked, asksOf, type Caller, type Probe, type Program, type Way } from "./probe.ts";
+import { CONTAINER, openPorts, type Profile } from "./habit.ts";
+import {
+  type Caller,
+  type Probe,
+  type ProbeRun,
+  type Program,
+  probeRunsOf,
+  type Way,
+} from "./probe.ts";
 
 const TO: { readonly [way in Way]: string } = {
   ipv4: ADDRESS.b,
@@ -19,42 +26,46 @@ const TO: { readonly [way in Way]: string } = {
 const resolver = (apps: string): string =>
   `dnsmasq --keep-in-foreground --bind-interfaces --except-interface=lo --no-hosts --no-resolv --conf-file=/dev/null --local=/#/ --address=/${TO.name}/${apps}`;
 /** By then each host has called the server from all of its addresses (agent/control/client/own-addresses.ts). */
-const ADDRESSES_SHOWN_MS = 8_000;
+const ADDRESSES_REPORTED_MS = 8_000;
 /** Programs write their logs a moment later. */
 const LOGGED_MS = 2_000;
 
 /** What came of one question. */
 export interface Outcome {
-  readonly answer: string;
+  readonly output: string;
   readonly seen: string;
 }
 
 export class Company {
   readonly #hosts: Hosts;
   readonly #machines: readonly [Machine, Machine, Machine];
-  readonly #habit: Habit;
+  readonly #profile: Profile;
 
-  private constructor(hosts: Hosts, machines: readonly [Machine, Machine, Machine], habit: Habit) {
+  private constructor(
+    hosts: Hosts,
+    machines: readonly [Machine, Machine, Machine],
+    profile: Profile,
+  ) {
     this.#hosts = hosts;
     this.#machines = machines;
-    this.#habit = habit;
+    this.#profile = profile;
   }
 
-  static async up(habit: Habit, image: ImageRecipe): Promise<Company> {
+  static async up(profile: Profile, image: ImageRecipe): Promise<Company> {
     const hosts = await Hosts.up();
     const names = ["a", "b", "c"] as const;
     const machines = (await Promise.all(
       names.map((name) => Machine.boot(name, hosts.namespaceOf(name), image)),
     )) as [Machine, Machine, Machine];
-    const company = new Company(hosts, machines, habit);
-    const { programs, setUp = "" } = habit;
+    const company = new Company(hosts, machines, profile);
+    const { programs, setUp = "" } = profile;
     for (const machine of machines)
       await machine.sh(`useradd -r visitor; set -e; OPEN="${openPorts(programs)}"; ${setUp}`);
     const [a, b, c] = machines;
     await c.sh(
       `systemd-run -q --unit=names ${resolver(company.#isIpv6Only ? ADDRESS6.b : ADDRESS.b)}`,
     );
-    const { setUp: runContainer } = habit.container ?? CONTAINER;
+    const { setUp: runContainer } = profile.container ?? CONTAINER;
     if (!company.#isIpv6Only) await b.sh(`${runContainer}; ip addr add ${TO.second}/24 dev eth0`);
     for (const { files, setUp: prepare } of programs) {
       for (const [inside, from] of Object.entries((await files?.()) ?? {}))
@@ -64,23 +75,23 @@ export class Company {
     await company.restart();
     for (const { beside } of programs) {
       if (beside?.member !== undefined) await a.sh(`set -e; APPS=${ADDRESS.b}; ${beside.member}`);
-      if (beside?.outsider !== undefined)
-        await c.sh(`set -e; APPS=${ADDRESS.b}; ${beside.outsider}`);
+      if (beside?.nonMember !== undefined)
+        await c.sh(`set -e; APPS=${ADDRESS.b}; ${beside.nonMember}`);
     }
     return company;
   }
 
   get #isIpv6Only(): boolean {
-    return this.#habit.ways?.includes("ipv4") === false;
+    return this.#profile.ways?.includes("ipv4") === false;
   }
 
   /** Every program, and waits until it listens again. */
   async restart(): Promise<void> {
     const [a, b, c] = this.#machines;
-    const services = this.#habit.programs.flatMap((program) => program.services);
+    const services = this.#profile.programs.flatMap((program) => program.services);
     await b.sh(`systemctl restart ${services.join(" ")}`);
     for (const machine of [a, c]) await machine.exec("systemctl", "try-restart", ...services);
-    for (const { name, ports, isDown } of this.#habit.programs)
+    for (const { name, ports, isDown } of this.#profile.programs)
       for (const { port, protocol } of isDown === true ? [] : ports)
         await eventually(
           `${name} listens on ${port}`,
@@ -97,7 +108,7 @@ export class Company {
     const [a, b, c] = this.#machines;
     await installServer(c);
     await this.join(a, []);
-    const { adopted, programs } = this.#habit;
+    const { adopted, programs } = this.#profile;
     await this.join(b, adopted === undefined ? usersOf(programs) : []);
     if (adopted === undefined) {
       c.write("root/all.yaml", workloads(programs));
@@ -107,10 +118,10 @@ export class Company {
       const proposal = await c.sh("meshctl adopt");
       const missing = adopted.filter((text) => !proposal.includes(text));
       if (missing.length > 0) throw new Error(`${missing.join("; ")}: not in\n${proposal}`);
-      const { code, said } = await this.adopt("--watch 1s");
-      if (code !== 0) throw new Error(`${said}\n${proposal}`);
+      const { code, log } = await this.adopt("--watch 1s");
+      if (code !== 0) throw new Error(`${log}\n${proposal}`);
     }
-    await Bun.sleep(ADDRESSES_SHOWN_MS);
+    await Bun.sleep(ADDRESSES_REPORTED_MS);
   }
 
   /** Watches a and b, which have joined, while all are asked. */
@@ -120,25 +131,24 @@ export class Company {
       await machine.sh(
         "systemd-run -q --unit=adopt -p StandardError=file:/root/watch.log meshctl adopt --observe --for 1h --save /root/seen.json; until test -e /root/seen.json; do systemctl -q is-active adopt || { cat /root/watch.log; exit 1; }; sleep 0.1; done",
       );
-    await this.ask();
+    await this.runProbes();
     for (const machine of [a, b]) {
-      const said = await machine.sh(
+      const log = await machine.sh(
         "systemctl kill -s INT adopt; while systemctl -q is-active adopt; do sleep 0.1; done; cat /root/watch.log",
       );
-      if (!said.includes("server has this observation"))
-        throw new Error(`${machine.name}: ${said}`);
+      if (!log.includes("server has this observation")) throw new Error(`${machine.name}: ${log}`);
     }
   }
 
   /** `meshctl adopt --apply` of the server's proposal. It may take longer than a machine's command may. */
-  async adopt(options: string): Promise<{ readonly code: number; readonly said: string }> {
+  async adopt(options: string): Promise<{ readonly code: number; readonly log: string }> {
     const [, , c] = this.#machines;
     const run = `meshctl adopt --apply --yes ${options}; echo $? > /root/adopted`;
     await c.sh(`rm -f /root/adopted; (${run}) > /root/adopt.log 2>&1 < /dev/null &`);
     const read = (name: string): string => readFileSync(c.path(`root/${name}`), "utf8");
     const hasEnded = (): boolean => existsSync(c.path("root/adopted")) && read("adopted") !== "";
     await eventually("the last step", hasEnded, 600_000);
-    return { code: Number(read("adopted")), said: read("adopt.log") };
+    return { code: Number(read("adopted")), log: read("adopt.log") };
   }
 
   /** a, b and c. */
@@ -147,7 +157,7 @@ export class Company {
   }
 
   /** The host that never joined joins now. */
-  joinOutsider(): Promise<void> {
+  joinThirdHost(): Promise<void> {
     return this.join(this.#machines[2], []);
   }
 
@@ -158,34 +168,34 @@ export class Company {
   }
 
   /** Each program's questions one after another, since its log is read behind each. */
-  async ask(): Promise<Map<string, Outcome>> {
+  async runProbes(): Promise<Map<string, Outcome>> {
     const outcomes = new Map<string, Outcome>();
     await Promise.all(
-      this.#habit.programs.map(async (program) => {
-        for (const one of asksOf([program], this.#habit.ways))
-          outcomes.set(one.title, await this.#ask(one));
+      this.#profile.programs.map(async (program) => {
+        for (const one of probeRunsOf([program], this.#profile.ways))
+          outcomes.set(one.title, await this.#runProbe(one));
       }),
     );
     return outcomes;
   }
 
-  async #ask({ probe, caller, way }: Asked): Promise<Outcome> {
+  async #runProbe({ probe, caller, way }: ProbeRun): Promise<Outcome> {
     const before = await this.#seenBy(probe);
     const to = TO[way];
-    const script = `TO=${to}; AT=${to.includes(":") ? `[${to}]` : to}; ${probe.ask}`;
-    const { enter } = this.#habit.container ?? CONTAINER;
+    const script = `TO=${to}; AT=${to.includes(":") ? `[${to}]` : to}; ${probe.script}`;
+    const { enter } = this.#profile.container ?? CONTAINER;
     const inside = caller.endsWith("container") ? enter : [];
     const visitor = ["env", "HOME=/tmp", "setpriv", "--reuid=visitor", "--clear-groups"];
     const command = [...inside, ...visitor, "bash", "-c"];
     const { code, stdout } = await this.#machineOf(caller).exec(...command, script);
-    const answer = `${stdout.trim().replaceAll("\n", ", ")}${code === 0 ? "" : ` (${code})`}`;
-    if (probe.seen === undefined) return { answer, seen: "" };
-    const look = async (): Promise<string | undefined> =>
+    const output = `${stdout.trim().replaceAll("\n", ", ")}${code === 0 ? "" : ` (${code})`}`;
+    if (probe.seen === undefined) return { output, seen: "" };
+    const lastLogged = async (): Promise<string | undefined> =>
       (await this.#seenBy(probe)).slice(before.length).at(-1);
-    const seen = await eventually("the app notes its caller", look, LOGGED_MS).catch(
+    const seen = await eventually("the app notes its caller", lastLogged, LOGGED_MS).catch(
       () => "nobody",
     );
-    return { answer, seen };
+    return { output, seen };
   }
 
   async #seenBy({ seen }: Probe): Promise<readonly string[]> {

@@ -1,6 +1,6 @@
 // Debian's Docker as it comes: a service whose port is published by its proxy and its rules, and containers that call. Their images are nothing but the
 // host's own programs.
-import { FEW, type Habit } from "./habit.ts";
+import { FEW, type Profile } from "./habit.ts";
 import type { Program } from "./probe.ts";
 
 const create = (name: string, options: string, command: string): string =>
@@ -27,15 +27,15 @@ const PUBLISHED: Program = {
   user: "root",
   ports: [{ port: 7300, protocol: "HTTP" }],
   probes: [
-    { what: "a page of a container", ask: page(7300), seen: CALLERS_SEEN },
+    { what: "a page of a container", script: page(7300), seen: CALLERS_SEEN },
     {
       what: "a page of a container, by a port that nobody declares",
-      ask: page(7301),
+      script: page(7301),
       seen: CALLERS_SEEN,
     },
     {
       what: "a page of a container, for one on another host",
-      ask: page(7300),
+      script: page(7300),
       seen: CALLERS_SEEN,
       by: [
         ["member's container", "ipv4"],
@@ -45,7 +45,7 @@ const PUBLISHED: Program = {
   ],
 };
 
-export const DOCKER: Habit = {
+export const DOCKER: Profile = {
   name: "docker",
   programs: [...FEW, PUBLISHED],
   packages: [],

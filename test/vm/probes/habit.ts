@@ -20,7 +20,7 @@ export const CONTAINER: Container = {
   enter: ["ip", "netns", "exec", "box"],
 };
 
-export interface Habit {
+export interface Profile {
   /** Also of its machines' image, where it needs one of its own. */
   readonly name: string;
   readonly programs: readonly Program[];
@@ -42,7 +42,7 @@ export interface Habit {
 export const FEW = programs("nginx", "no-server", "postgresql", "rsyslog", "sshd");
 
 /** A machine with every program that is probed, none of them started, and with the clients that ask them. */
-export const imageOf = ({ name, programs: run, suite, packages }: Habit): ImageRecipe =>
+export const imageOf = ({ name, programs: run, suite, packages }: Profile): ImageRecipe =>
   suite === undefined && packages === undefined
     ? recipe("probes", PROGRAMS)
     : recipe(name, run, suite, packages);

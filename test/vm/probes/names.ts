@@ -18,12 +18,12 @@ export const NAMES: Program = {
   probes: [
     {
       what: "whether a service of the mesh is found by its name",
-      ask: finds("nginx"),
+      script: finds("nginx"),
       by: MEMBERS,
     },
-    { what: "the same by its full name", ask: finds("nginx.default.mesh"), by: MEMBERS },
-    { what: "the address of a name", ask: "getent ahostsv4 $TO | grep STREAM", by: MEMBERS },
-    { what: "a name that nobody has", ask: "getent hosts nobody.corp.example", by: MEMBERS },
-    { what: "the host's own name", ask: "getent hosts $(hostname)", by: MEMBERS },
+    { what: "the same by its full name", script: finds("nginx.default.mesh"), by: MEMBERS },
+    { what: "the address of a name", script: "getent ahostsv4 $TO | grep STREAM", by: MEMBERS },
+    { what: "a name that nobody has", script: "getent hosts nobody.corp.example", by: MEMBERS },
+    { what: "the host's own name", script: "getent hosts $(hostname)", by: MEMBERS },
   ],
 };

@@ -10,7 +10,7 @@ export type Way = (typeof WAYS)[number];
 export interface Probe {
   readonly what: string;
   /** A shell script; $TO is whom to ask, $AT the same in a URL. What it prints and its exit code are the answer. */
-  readonly ask: string;
+  readonly script: string;
   /** A shell script on the app's host: the callers' addresses as the app saw them, a line each. Absent: the answer says it, or nothing does. */
   readonly seen?: string;
   /** Default: each caller in every way. */
@@ -27,7 +27,7 @@ export interface Program {
   /** Run once on the app's host before the services start: what companies change in Debian's stock configuration. */
   readonly setUp?: string;
   /** The same on other hosts, once the app runs; $APPS is its host's address. */
-  readonly beside?: { readonly member?: string; readonly outsider?: string };
+  readonly beside?: { readonly member?: string; readonly nonMember?: string };
   /** User of the process, and the ports of its service; no port: it only calls others. */
   readonly user: string;
   readonly ports: readonly { readonly port: number; readonly protocol?: string }[];
@@ -51,7 +51,7 @@ const EACH: readonly (readonly [Caller, Way])[] = [
   ["outsider", "ipv6"],
 ];
 
-export interface Asked {
+export interface ProbeRun {
   readonly program: Program;
   readonly probe: Probe;
   readonly caller: Caller;
@@ -60,10 +60,10 @@ export interface Asked {
   readonly title: string;
 }
 
-export const asksOf = (
+export const probeRunsOf = (
   programs: readonly Program[],
   ways: readonly Way[] = WAYS,
-): readonly Asked[] =>
+): readonly ProbeRun[] =>
   programs.flatMap((program) =>
     program.probes.flatMap((probe) =>
       (probe.by ?? EACH)

@@ -1,11 +1,11 @@
 // Every program on machines as Debian 12 sets them up. Companies with other habits: habits/.
 import { expect, test } from "bun:test";
-import { asksOf } from "./probe.ts";
+import { probeRunsOf } from "./probe.ts";
 import { PROGRAMS } from "./programs.ts";
 import { probe, usualDifferences } from "./suite.ts";
 
 probe({ name: "debian-12", programs: PROGRAMS }, usualDifferences());
 
 test("there are at least 60 probes", () => {
-  expect(asksOf(PROGRAMS).length).toBeGreaterThanOrEqual(60);
+  expect(probeRunsOf(PROGRAMS).length).toBeGreaterThanOrEqual(60);
 });

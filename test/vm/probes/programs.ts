@@ -43,7 +43,7 @@ export const PROGRAMS: readonly Program[] = [
     probes: [
       {
         what: "a login by password, which pg_hba.conf allows by network",
-        ask: `PGPASSWORD=secret PGCONNECT_TIMEOUT=9 PGGSSENCMODE=disable psql -h $TO -U app -d postgres -Atc 'select inet_client_addr()' 2>&1 | head -n 1 | sed 's/.*FATAL: *//; s/, user .*//'`,
+        script: `PGPASSWORD=secret PGCONNECT_TIMEOUT=9 PGGSSENCMODE=disable psql -h $TO -U app -d postgres -Atc 'select inet_client_addr()' 2>&1 | head -n 1 | sed 's/.*FATAL: *//; s/, user .*//'`,
       },
     ],
   },
@@ -56,7 +56,7 @@ export const PROGRAMS: readonly Program[] = [
     probes: [
       {
         what: "mail to a foreign address, which only this host's own programs may send",
-        ask: `curl -sv -m 20 smtp://$AT --mail-from a@example.org --mail-rcpt b@example.com --upload-file /etc/hostname 2>&1 | grep -o '^< [245][0-9][0-9] [245][0-9.]*' | head -n 2 | tail -n 1`,
+        script: `curl -sv -m 20 smtp://$AT --mail-from a@example.org --mail-rcpt b@example.com --upload-file /etc/hostname 2>&1 | grep -o '^< [245][0-9][0-9] [245][0-9.]*' | head -n 2 | tail -n 1`,
         seen: String.raw`journalctl -q -o cat -t postfix/smtpd | sed -n 's/^connect from .*\[\(.*\)\]/\1/p'`,
       },
     ],
@@ -70,12 +70,12 @@ export const PROGRAMS: readonly Program[] = [
     probes: [
       {
         what: "the server's status, which is for local callers",
-        ask: status("/server-status", 80),
+        script: status("/server-status", 80),
         seen: callersIn("/var/log/apache2/access.log", "/server-status"),
       },
       {
         what: "a page",
-        ask: status("/?asked", 80),
+        script: status("/?asked", 80),
         seen: callersIn("/var/log/apache2/access.log", "?asked"),
       },
     ],
@@ -91,7 +91,7 @@ export const PROGRAMS: readonly Program[] = [
     probes: [
       {
         what: "a page",
-        ask: status("/?asked", 8081),
+        script: status("/?asked", 8081),
         seen: callersIn("/var/log/nginx/access.log", "?asked"),
       },
     ],
@@ -106,7 +106,7 @@ export const PROGRAMS: readonly Program[] = [
     probes: [
       {
         what: "a question without a password, which protected mode answers to loopback alone",
-        ask: String.raw`timeout 5 redis-cli -h $TO client info 2>&1 | grep -o 'DENIED\| addr=.*:' | sed 's/:[0-9]* .*//'`,
+        script: String.raw`timeout 5 redis-cli -h $TO client info 2>&1 | grep -o 'DENIED\| addr=.*:' | sed 's/:[0-9]* .*//'`,
       },
     ],
   },
@@ -127,7 +127,7 @@ EOF`,
     probes: [
       {
         what: "a line by UDP, written down with its sender",
-        ask: "logger -d -n $TO -P 514 heard",
+        script: "logger -d -n $TO -P 514 heard",
         seen: callersIn("/var/log/network"),
       },
     ],
@@ -138,7 +138,7 @@ EOF`,
     services: ["prometheus-node-exporter"],
     user: "prometheus",
     ports: [{ port: 9100, protocol: "HTTP" }],
-    probes: [{ what: "its metrics", ask: status("/metrics", 9100) }],
+    probes: [{ what: "its metrics", script: status("/metrics", 9100) }],
   },
   {
     name: "sshd",
@@ -150,7 +150,8 @@ EOF`,
     probes: [
       {
         what: "a login without a key",
-        ask: "ssh -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null $TO 2>&1 | grep -o 'Permission denied'",
+        script:
+          "ssh -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null $TO 2>&1 | grep -o 'Permission denied'",
         seen: String.raw`journalctl -q -o cat -t sshd -t sshd-session | sed -n 's/^Connection .* \([0-9a-f.:]*\) port .*/\1/p'`,
       },
     ],
@@ -164,7 +165,7 @@ EOF`,
     probes: [
       {
         what: "a login as guest, who may come by loopback alone",
-        ask: `timeout 10 python3 -c 'import pika, sys; pika.BlockingConnection(pika.ConnectionParameters(sys.argv[1])); print("in")' $TO 2>&1 | tail -n 1 | grep -o 'AuthenticationError\\|in$'`,
+        script: `timeout 10 python3 -c 'import pika, sys; pika.BlockingConnection(pika.ConnectionParameters(sys.argv[1])); print("in")' $TO 2>&1 | tail -n 1 | grep -o 'AuthenticationError\\|in$'`,
         seen: String.raw`sed -n 's/.*accepting AMQP connection.*(\(.*\):[0-9]* ->.*/\1/p' /var/log/rabbitmq/rabbit@b.log`,
       },
     ],
@@ -178,7 +179,7 @@ EOF`,
     probes: [
       {
         what: "how it is",
-        ask: "exec 3<> /dev/tcp/$TO/2181; echo srvr >&3; head -n 1 <&3 | cut -d - -f 1",
+        script: "exec 3<> /dev/tcp/$TO/2181; echo srvr >&3; head -n 1 <&3 | cut -d - -f 1",
       },
     ],
   },
@@ -192,7 +193,7 @@ EOF`,
     probes: [
       {
         what: "a connection to a port on which nobody listens",
-        ask: `bash -c "exec 3<>/dev/tcp/$TO/7999 && echo connected" 2>&1 | grep -o 'connected\\|refused\\|No route.*'`,
+        script: `bash -c "exec 3<>/dev/tcp/$TO/7999 && echo connected" 2>&1 | grep -o 'connected\\|refused\\|No route.*'`,
       },
     ],
   },
@@ -203,7 +204,7 @@ EOF`,
     user: "haproxy",
     ports: [],
     beside: {
-      outsider: `cat > /etc/haproxy/haproxy.cfg <<EOF
+      nonMember: `cat > /etc/haproxy/haproxy.cfg <<EOF
 defaults
   mode http
   timeout connect 5s
@@ -220,7 +221,7 @@ EOF
     probes: [
       {
         what: "a page by a balancer that checks the health of apache",
-        ask: "sleep 2; curl -s -m 5 -o /dev/null -w '%{http_code}' http://127.0.0.1:8000/",
+        script: "sleep 2; curl -s -m 5 -o /dev/null -w '%{http_code}' http://127.0.0.1:8000/",
         by: [["outsider", "loopback"]],
       },
     ],
@@ -239,7 +240,7 @@ EOF
     probes: [
       {
         what: "who replicates, and how far it is",
-        ask: `for i in $(seq 40); do
+        script: `for i in $(seq 40); do
             psql -h /var/run/postgresql -U watcher -d postgres -Atc "select client_addr, state from pg_stat_replication" | grep streaming && break
             sleep 0.5
           done`,
@@ -260,14 +261,15 @@ EOF
     beside: {
       member: `${REDIS_NODE}
         systemctl start redis-server@node`,
-      outsider: `${REDIS_NODE}
+      nonMember: `${REDIS_NODE}
         systemctl start redis-server@node; sleep 1
         redis-cli --cluster create 10.79.1.1:7001 $APPS:7001 10.79.1.3:7001 --cluster-yes > /dev/null; sleep 3`,
     },
     probes: [
       {
         what: "whether each member is connected at its own address",
-        ask: "sleep 2; redis-cli -p 7001 cluster nodes | grep -c ' 10.79.1.[123]:7001@.* connected'",
+        script:
+          "sleep 2; redis-cli -p 7001 cluster nodes | grep -c ' 10.79.1.[123]:7001@.* connected'",
         by: [["host", "loopback"]],
       },
     ],
@@ -288,7 +290,7 @@ EOF
     probes: [
       {
         what: "its health check of apache",
-        ask: `sleep 2; curl -s http://127.0.0.1:8500/v1/health/checks/web | grep -o '"Status": *"[a-z]*"'`,
+        script: `sleep 2; curl -s http://127.0.0.1:8500/v1/health/checks/web | grep -o '"Status": *"[a-z]*"'`,
         by: [["host", "loopback"]],
       },
     ],
@@ -317,13 +319,13 @@ Listen 8082
 </VirtualHost>
 EOF
       systemctl restart apache2`,
-    beside: { member: KERBEROS, outsider: KERBEROS },
+    beside: { member: KERBEROS, nonMember: KERBEROS },
     user: "www-data",
     ports: [{ port: 8082, protocol: "HTTP" }],
     probes: [
       {
         what: "a page for Alice, who is logged in, and then for somebody who is not",
-        ask: `echo secret | kinit alice > /dev/null; call="curl -s -m 5 -o /dev/null -w %{http_code}\\n http://$AT:8082/"
+        script: `echo secret | kinit alice > /dev/null; call="curl -s -m 5 -o /dev/null -w %{http_code}\\n http://$AT:8082/"
           $call --negotiate -u :; for i in $(seq 20); do $call; done | grep -q 200 && echo "and anybody" || echo "and nobody else"`,
         by: [
           ["member", "name"],
@@ -345,7 +347,7 @@ EOF
     probes: [
       {
         what: "which of two programs with one port number answers",
-        ask: "curl -s -m 5 http://$AT:9080/name",
+        script: "curl -s -m 5 http://$AT:9080/name",
         by: [
           ["host", "ipv4"],
           ["host", "second"],
@@ -371,7 +373,7 @@ EOF
     probes: [
       {
         what: "a program whose user is known to NSS alone",
-        ask: "curl -s -m 5 http://$AT:9090/name",
+        script: "curl -s -m 5 http://$AT:9090/name",
         by: [
           ["host", "ipv4"],
           ["member", "ipv4"],

@@ -4,11 +4,11 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { KnownDifferences } from "../../support/hosts/known-differences.ts";
 import { canBoot } from "../support/machine.ts";
 import { Company, type Outcome } from "./company.ts";
-import { FEW, type Habit, imageOf } from "./habit.ts";
-import { asksOf } from "./probe.ts";
+import { FEW, imageOf, type Profile } from "./habit.ts";
+import { probeRunsOf } from "./probe.ts";
 
-const show = ({ answer, seen }: Outcome = { answer: "", seen: "" }): string =>
-  seen === "" ? answer : `${answer} seen from ${seen}`.trim();
+const show = ({ output, seen }: Outcome = { output: "", seen: "" }): string =>
+  seen === "" ? output : `${output} seen from ${seen}`.trim();
 
 const listAt = (name: string): string => new URL(name, import.meta.url).pathname;
 /** On machines as Debian 12 sets them up. */
@@ -19,33 +19,33 @@ const differencesOf = (name: string): KnownDifferences =>
 
 /** The tests of one habit. Its list, habits/NAME.txt, has what differs otherwise than on usual machines. */
 export function probe(
-  habit: Omit<Habit, "programs"> & Partial<Habit>,
-  differences = differencesOf(habit.name),
+  profile: Omit<Profile, "programs"> & Partial<Profile>,
+  differences = differencesOf(profile.name),
 ): void {
-  const all: Habit = { programs: FEW, ...habit };
+  const all: Profile = { programs: FEW, ...profile };
   setDefaultTimeout(900_000); // the first hook may make the image
   const isHere = canBoot(`probes of ordinary programs, ${all.name}`);
   const only = process.env["PROBES"]?.split(",");
   const programs = all.programs.filter(({ name }) => only === undefined || only.includes(name));
-  const asks = asksOf(programs, all.ways);
+  const runs = probeRunsOf(programs, all.ways);
   let company: Company;
   let before: ReadonlyMap<string, Outcome>;
 
   beforeAll(async () => {
     if (!isHere) return;
     company = await Company.up({ ...all, programs }, imageOf(all));
-    before = await company.ask();
+    before = await company.runProbes();
   });
   afterAll(() => company?.down());
 
   async function expectListed(moment: string): Promise<void> {
-    const after = await company.ask();
-    const lines = asks.flatMap(({ title }) => {
+    const after = await company.runProbes();
+    const lines = runs.flatMap(({ title }) => {
       const [was, is] = [show(before.get(title)), show(after.get(title))];
       return was === is ? [] : [`${title}: ${was} -> ${is}`];
     });
     const titleOf = (line: string): string | undefined =>
-      asks.find(({ title }) => line.startsWith(`${title}:`))?.title;
+      runs.find(({ title }) => line.startsWith(`${title}:`))?.title;
     const { found, known } = differences.at(moment, lines, titleOf);
     expect(found).toEqual(known);
   }
@@ -53,9 +53,9 @@ export function probe(
   test.skipIf(!isHere)(
     "before anything is declared, every program answers and notes its caller",
     () => {
-      const silent = asks.filter(({ title, probe: { seen: notes } }) => {
-        const { answer, seen } = before.get(title) ?? { answer: "", seen: "" };
-        return (answer === "" && seen === "") || (notes !== undefined && seen === "nobody");
+      const silent = runs.filter(({ title, probe: { seen: notes } }) => {
+        const { output, seen } = before.get(title) ?? { output: "", seen: "" };
+        return (output === "" && seen === "") || (notes !== undefined && seen === "nobody");
       });
       expect(silent.map(({ title }) => title)).toEqual([]);
     },
@@ -75,7 +75,7 @@ export function probe(
   });
 
   test.skipIf(!isHere)("and a new member", async () => {
-    await company.joinOutsider();
+    await company.joinThirdHost();
     await expectListed("the outsider joined");
   });
 }

@@ -4,7 +4,7 @@ import type { Machine } from "./machine.ts";
 
 export interface Calls {
   /** Status codes; 000: no answer. */
-  readonly answers: readonly string[];
+  readonly statuses: readonly string[];
   /** All that curl printed. */
   readonly complaints: string;
   readonly longestMs: number;
@@ -37,7 +37,7 @@ export async function callsOf(
   for (const complaint of lines.filter((line) => !/^\d{3} /.test(line))) console.log(complaint);
   const longestMs = Math.max(...calls.map((line) => 1_000 * Number(line.split(" ")[1])));
   return {
-    answers: calls.map((line) => line.slice(0, 3)),
+    statuses: calls.map((line) => line.slice(0, 3)),
     complaints: lines.join("\n"),
     longestMs,
   };

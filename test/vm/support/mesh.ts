@@ -53,8 +53,8 @@ export async function joinToken(
   accounts: readonly string[],
 ): Promise<string> {
   const granted = accounts.map((account) => `--service-account default/${account}`).join(" ");
-  const shown = await server.sh(`meshctl token create --host ${host} ${granted}`);
-  const token = /im1\.[A-Za-z0-9_-]+/.exec(shown)?.[0];
-  if (token === undefined) throw new Error(`no token in ${shown}`);
+  const output = await server.sh(`meshctl token create --host ${host} ${granted}`);
+  const token = /im1\.[A-Za-z0-9_-]+/.exec(output)?.[0];
+  if (token === undefined) throw new Error(`no token in ${output}`);
   return token;
 }

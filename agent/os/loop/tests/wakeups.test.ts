@@ -103,9 +103,9 @@ for (const work of WORKS)
   });
 
 test("each file of a data thread that loads code late uses the loop's waitFor()", () => {
-  const room = new URL("../../../thread/", import.meta.url);
-  const forgetful = readdirSync(room).filter((name) => {
-    const text = /(?<!\.test)\.ts$/.test(name) ? readFileSync(new URL(name, room), "utf8") : "";
+  const folder = new URL("../../../thread/", import.meta.url);
+  const forgetful = readdirSync(folder).filter((name) => {
+    const text = /(?<!\.test)\.ts$/.test(name) ? readFileSync(new URL(name, folder), "utf8") : "";
     return text.includes("import(") && !text.includes(".waitFor(");
   });
   expect(forgetful).toEqual([]);

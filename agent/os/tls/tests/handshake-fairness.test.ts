@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { connect, type Socket } from "node:net";
-import { testAuthority, testLeaf } from "../../../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
 import { MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
 import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
 import { Loop } from "../../loop/loop.ts";
@@ -15,7 +15,7 @@ const IN_ALL = 600;
 interface World {
   readonly port: number;
   /** Handshakes that the listener has not done yet. */
-  unproven(): number;
+  pending(): number;
   /** Reasons, and which of them it told of the peer. */
   readonly refused: string[];
   readonly refusedPeers: string[];
@@ -28,7 +28,7 @@ async function withListener(
   handshakesMax?: number,
   beforeItAccepts?: (port: number) => Promise<unknown>,
 ): Promise<void> {
-  const root = await testAuthority();
+  const root = await testCa();
   const leaf = await testLeaf(root, [ACCOUNT]);
   const loop = new Loop();
   const mesh = new MeshTls(loop, MESH_ALPNS, 0, handshakesMax);
@@ -44,7 +44,7 @@ async function withListener(
     },
     onRefused: (reason: string) => void refused.push(reason),
     onRefusedPeer: (reason: string) => void refusedPeers.push(reason),
-    onProven() {},
+    onVerified() {},
     identityFor: () => ACCOUNT,
     namelessAlpn: "h2",
     soleIdentity: () => undefined,
@@ -58,7 +58,7 @@ async function withListener(
   };
   try {
     await run({
-      ...{ port, refused, refusedPeers, unproven: () => mesh.handshakes },
+      ...{ port, refused, refusedPeers, pending: () => mesh.handshakes },
       dial: (handler) => void mesh.dial(target, handler),
     });
   } finally {
@@ -98,17 +98,17 @@ test("of many that dial at once none is passed over: those who came later are no
   }));
 
 test("who waited for over two seconds behind others is refused, and who comes then is served", () =>
-  withListener(async ({ dial, port, refused, refusedPeers, unproven }) => {
-    const crowd = 200;
+  withListener(async ({ dial, port, refused, refusedPeers, pending }) => {
+    const clientCount = 200;
     let gone = 0;
-    const callers = Array.from({ length: crowd }, () => {
+    const callers = Array.from({ length: clientCount }, () => {
       const socket = connect(port, "127.0.0.1").on("error", () => {});
       socket.on("close", () => void gone++);
       return new Promise((resolve) => socket.on("connect", resolve));
     });
     await Promise.all(callers);
-    await until(() => unproven() >= crowd / 2);
-    const behind = unproven();
+    await until(() => pending() >= clientCount / 2);
+    const behind = pending();
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_100); // the thread stands
     const served = new Promise<void>((resolve, reject) => {
       dial({
@@ -125,13 +125,13 @@ test("who waited for over two seconds behind others is refused, and who comes th
   }));
 
 test("an address that begins handshakes and never goes on loses its own, and keeps no other out", () =>
-  withListener(async ({ dial, port, refused, unproven }) => {
+  withListener(async ({ dial, port, refused, pending }) => {
     const silent = Array.from({ length: 40 }, () => {
       const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
       return socket.on("error", () => {});
     });
     await until(() => refused.length === 32);
-    expect(unproven()).toBe(8);
+    expect(pending()).toBe(8);
     for (let i = 0; i < 20; i++) {
       await new Promise<void>((resolve, reject) => {
         dial({
@@ -146,12 +146,12 @@ test("an address that begins handshakes and never goes on loses its own, and kee
   }, 8));
 
 test("an address that sends nonsense over many connections keeps no other waiting for them", () => {
-  const crowd = 400;
-  const strangers: Socket[] = [];
-  const crowdIn = (port: number): Promise<unknown> => {
-    const sent = Array.from({ length: crowd }, () => {
+  const clientCount = 400;
+  const floodSockets: Socket[] = [];
+  const flood = (port: number): Promise<unknown> => {
+    const sent = Array.from({ length: clientCount }, () => {
       const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
-      strangers.push(socket.on("error", () => {}));
+      floodSockets.push(socket.on("error", () => {}));
       return new Promise((resolve) => socket.write("GET / HTTP/1.1\r\n\r\n", resolve));
     });
     return Promise.all(sent);
@@ -164,14 +164,14 @@ test("an address that sends nonsense over many connections keeps no other waitin
         onClose: (_stream, reason) => reject(new Error(JSON.stringify(reason))),
       });
     });
-    expect(refused.length).toBeLessThan(crowd / 4);
-    for (const socket of strangers) socket.destroy();
+    expect(refused.length).toBeLessThan(clientCount / 4);
+    for (const socket of floodSockets) socket.destroy();
   };
-  return withListener(run, undefined, crowdIn);
+  return withListener(run, undefined, flood);
 });
 
-async function until(isSo: () => boolean): Promise<void> {
-  for (const end = Date.now() + 5_000; !isSo(); ) {
+async function until(condition: () => boolean): Promise<void> {
+  for (const end = Date.now() + 5_000; !condition(); ) {
     if (Date.now() > end) throw new Error("it did not come to that within 5 s");
     await new Promise((resolve) => setImmediate(resolve));
   }

@@ -3,16 +3,16 @@
 import {
   type GatewayServerSpec,
   type GatewaySpec,
+  isGrpcWebProtocol,
   isHttps,
-  saysGrpcWeb,
 } from "../../../api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
 import { NETWORK } from "../../../api/networks.ts";
-import type { Credential, TlsTerms, TlsVersion } from "../../../base/net/tls-settings.ts";
+import type { Credential, TlsSettings, TlsVersion } from "../../../base/net/tls-settings.ts";
 import type { GatewayHttp, GatewayTcp, GatewayTls, GatewayTlsServer } from "../../gateway-ports.ts";
 import type { LocalWorkload } from "../../local-workload.ts";
 import { isExportedTo } from "../../match/exported.ts";
-import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import { exposedBy } from "../../networks.ts";
 import type { WholeVirtualService } from "../inputs/delegates.ts";
 import type { ReferenceGrants } from "../inputs/reference-grants.ts";
@@ -24,7 +24,7 @@ import type { Listener } from "../routes/listeners.ts";
 import type { Rollouts } from "../routes/rollouts.ts";
 import { boundTo, type Routes } from "../routes/routes.ts";
 import { HostDrafts } from "../routes/virtual-hosts.ts";
-import type { Neighbours } from "../services/auto-passthrough.ts";
+import type { AutoPassthrough } from "../services/auto-passthrough.ts";
 import type { DestinationRules } from "../services/destination-rules.ts";
 
 export type Gateway = Rule<GatewaySpec>;
@@ -35,14 +35,14 @@ export interface GatewaysDeps {
   readonly sources: Pick<Sources, "Gateway" | "KubernetesGateway" | "VirtualService" | "Workload">;
   readonly workloads: readonly LocalWorkload[];
   readonly routes: Routes;
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly problems: ProblemList;
   readonly httpRoutes: HttpRoutes;
   readonly rollouts: Rollouts;
   readonly connectionRoutes: ConnectionRoutes;
   readonly grants: ReferenceGrants;
   readonly rules: Pick<DestinationRules, "clientOf">;
-  readonly neighbours: Neighbours;
+  readonly neighbours: AutoPassthrough;
 }
 
 /** A server of a Gateway, and which it is there. */
@@ -65,9 +65,9 @@ export function httpOf(
     if (server.spec.tls?.httpsRedirect === true)
       for (const { host } of server.spec.hosts.map(readServerHost)) hosts.redirect(host);
     for (const rule of rulesAt(server, workload, deps)) {
-      const asked = askedAt(server, workload, deps);
-      const { clientNamespace } = asked;
-      const routes = deps.rollouts.shareRoutes(deps.routes.httpAt(rule, asked), {
+      const context = routeContextOf(server, workload, deps);
+      const { clientNamespace } = context;
+      const routes = deps.rollouts.splitRoutes(deps.routes.httpAt(rule, context), {
         clientNamespace,
       });
       for (const name of namesOf(rule, server, deps.hosts)) {
@@ -80,7 +80,7 @@ export function httpOf(
 }
 
 const webOf = (servers: readonly Server[]): Pick<GatewayHttp, "takesGrpcWeb"> =>
-  servers.some(({ spec }) => saysGrpcWeb(spec.port.protocol)) ? { takesGrpcWeb: true } : {};
+  servers.some(({ spec }) => isGrpcWebProtocol(spec.port.protocol)) ? { takesGrpcWeb: true } : {};
 
 function addHttpRoutes(
   hosts: HostDrafts,
@@ -100,7 +100,7 @@ export function tcpOf(
 ): GatewayTcp {
   const routes = servers.flatMap((server) =>
     rulesAt(server, workload, deps).flatMap((rule) =>
-      deps.routes.tcpAt(rule, askedAt(server, workload, deps)),
+      deps.routes.tcpAt(rule, routeContextOf(server, workload, deps)),
     ),
   );
   return { is: "tcp", routes: [...routes, ...attachedTo(servers, workload, deps)] };
@@ -115,15 +115,15 @@ const attachedTo = (
     listener === undefined ? [] : connectionRoutes.at(listener, rules.clientOf(workload)),
   );
 
-const isForOutsiders = ({ spec }: Server): boolean => spec.tls?.mode !== "ISTIO_MUTUAL";
+const isForExternalClients = ({ spec }: Server): boolean => spec.tls?.mode !== "ISTIO_MUTUAL";
 
 /** Servers whose clients come by the mesh's own mTLS: what is within is no TLS. */
-export function membersOf(
+export function meshServersOf(
   servers: readonly Server[],
   workload: LocalWorkload,
   deps: GatewaysDeps,
 ): { readonly members?: GatewayHttp | GatewayTcp } {
-  const own = servers.filter((server) => !isForOutsiders(server));
+  const own = servers.filter((server) => !isForExternalClients(server));
   const [first] = own;
   if (first === undefined) return {};
   const isForHttp = isHttps(first.spec.port.protocol);
@@ -137,12 +137,12 @@ export const tlsOf = (
   deps: GatewaysDeps,
 ): GatewayTls => ({
   is: "tls",
-  servers: servers.filter(isForOutsiders).map((server): GatewayTlsServer => {
+  servers: servers.filter(isForExternalClients).map((server): GatewayTlsServer => {
     const { hosts, port, tls = {} } = server.spec;
-    if (tls.mode === "AUTO_PASSTHROUGH") return toNeighbours(server, workload, deps);
+    if (tls.mode === "AUTO_PASSTHROUGH") return autoPassthroughOf(server, workload, deps);
     const serverNames = hosts.map((host) => readServerHost(host).host);
-    const terms = termsOf(tls, isHttps(port.protocol));
-    if (terms === undefined) return { serverNames, serves: passedOn(server, workload, deps) };
+    const terms = tlsSettingsOf(tls, isHttps(port.protocol));
+    if (terms === undefined) return { serverNames, serves: passthroughOf(server, workload, deps) };
     const serves = isHttps(port.protocol)
       ? httpOf([server], workload, deps)
       : tcpOf([server], workload, deps);
@@ -153,33 +153,37 @@ export const tlsOf = (
   }),
 });
 
-function toNeighbours(
+function autoPassthroughOf(
   { gateway, spec, at }: Server,
   { namespace, name, selector }: LocalWorkload,
   deps: GatewaysDeps,
 ): GatewayTlsServer {
-  const place = `spec.servers[${at}].tls.mode`;
+  const path = `spec.servers[${at}].tls.mode`;
   if (!deps.neighbours.hasNetwork)
     deps.problems.warn(
       gateway.title,
-      place,
+      path,
       `passes nothing on at ${deps.host.name}, which is in no network: give its Workload the label ${NETWORK}`,
     );
   if (selector.is === "agent" && selector.hasProxyHeader === true)
     deps.problems.warn(
       gateway.title,
-      place,
+      path,
       `refuses agents that dial ${deps.host.name} directly, because Workload ${namespace}/${name} has proxyProtocol: only a load balancer sends that header`,
     );
   return deps.neighbours.serverFor(exposedBy(spec, gateway.namespace));
 }
 
 /** Unread, by the `tls` rules for the name that the client asks for. */
-const passedOn = (server: Server, workload: LocalWorkload, deps: GatewaysDeps): GatewayTcp => ({
+const passthroughOf = (
+  server: Server,
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): GatewayTcp => ({
   is: "tcp",
   routes: [
     ...rulesAt(server, workload, deps).flatMap((rule) =>
-      deps.routes.tlsAt(rule, askedAt(server, workload, deps)),
+      deps.routes.tlsAt(rule, routeContextOf(server, workload, deps)),
     ),
     ...attachedTo([server], workload, deps),
   ],
@@ -193,13 +197,13 @@ const VERSIONS: { readonly [name: string]: TlsVersion } = {
 };
 
 /** Undefined: the agent does not end it. */
-export function termsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsTerms | undefined {
+export function tlsSettingsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsSettings | undefined {
   const { mode = "PASSTHROUGH", minProtocolVersion = "", maxProtocolVersion = "" } = spec;
   if (mode === "PASSTHROUGH") return undefined;
   const ciphers = spec.cipherSuites?.filter((name) => !name.startsWith("TLS_")) ?? [];
   return {
     credentials: credentialsOf(spec),
-    ...(mode === "SIMPLE" ? {} : { clients: clientTerms(spec, mode === "MUTUAL") }),
+    ...(mode === "SIMPLE" ? {} : { clients: clientAuthOf(spec, mode === "MUTUAL") }),
     minVersion: VERSIONS[minProtocolVersion] ?? "TLSv1.2",
     maxVersion: VERSIONS[maxProtocolVersion] ?? "TLSv1.3",
     ...(ciphers.length === 0 ? {} : { ciphers }),
@@ -219,14 +223,14 @@ function credentialsOf(spec: GatewayTlsSpec): Credential[] {
   }));
 }
 
-function clientTerms(spec: GatewayTlsSpec, isRequired: boolean): TlsTerms["clients"] {
+function clientAuthOf(spec: GatewayTlsSpec, isRequired: boolean): TlsSettings["clients"] {
   const { caCertificates: file, caCertCredentialName, credentialName = "" } = spec;
   const [name = caCertCredentialName ?? credentialName, ...others] =
     spec.caCertCredentialNames ?? [];
   const { caCrl, subjectAltNames, verifyCertificateHash, verifyCertificateSpki } = spec;
   return {
     isRequired,
-    authorities:
+    trustedCas:
       file === undefined ? { name, ...(others.length === 0 ? {} : { others }) } : { file },
     ...(caCrl === undefined ? {} : { crlFile: caCrl }),
     ...(subjectAltNames === undefined ? {} : { names: subjectAltNames }),
@@ -238,16 +242,16 @@ function clientTerms(spec: GatewayTlsSpec, isRequired: boolean): TlsTerms["clien
   };
 }
 
-const placeOf = ({ namespace, name }: Server["gateway"]): string => `${namespace}/${name}`;
+const qualifiedName = ({ namespace, name }: Server["gateway"]): string => `${namespace}/${name}`;
 
-const askedAt = (
+const routeContextOf = (
   { gateway, spec }: Server,
   workload: LocalWorkload,
   { rules }: Pick<GatewaysDeps, "rules">,
 ) => ({
   port: { port: spec.port.number },
   clientNamespace: rules.clientOf(workload),
-  gateway: { name: placeOf(gateway), client: workload },
+  gateway: { name: qualifiedName(gateway), client: workload },
 });
 
 /** VirtualServices that are bound to the server's Gateway, and may serve some host there. */
@@ -256,7 +260,7 @@ const rulesAt = (server: Server, client: LocalWorkload, { sources, hosts }: Gate
     (rule) =>
       server.listener === undefined &&
       isExportedTo(client.namespace, rule.namespace, rule.spec.exportTo) &&
-      boundTo(rule, placeOf(server.gateway)) &&
+      boundTo(rule, qualifiedName(server.gateway)) &&
       namesOf(rule, server, hosts).length > 0,
   );
 
@@ -272,7 +276,7 @@ export function readServerHost(text: string): {
 function namesOf(
   { spec, namespace }: VirtualService,
   { gateway, spec: server }: Server,
-  hosts: HostBook,
+  hosts: HostResolver,
 ): string[] {
   const own = spec.hosts.flatMap((written) => {
     const name = written.toLowerCase().replace(/\.$/, "");
@@ -281,8 +285,8 @@ function namesOf(
   const names = server.hosts.map(readServerHost).flatMap(({ host, namespace: only }) => {
     if (only !== undefined && namespace !== (only === "." ? gateway.namespace : only)) return [];
     return own.flatMap((name) => {
-      if (name === host || wildcardHolds(host, name)) return name;
-      return wildcardHolds(name, host) ? host : [];
+      if (name === host || wildcardMatches(host, name)) return name;
+      return wildcardMatches(name, host) ? host : [];
     });
   });
   return [...new Set(names)];

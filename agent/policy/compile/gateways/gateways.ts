@@ -1,16 +1,20 @@
 // Ports that this host's agent serves as a gateway: the Gateways that select its Workloads, and the VirtualServices bound to those.
-import { type GatewayServerSpec, saysHttp, saysTls } from "../../../api/networking/gateway.ts";
+import {
+  type GatewayServerSpec,
+  isHttpProtocol,
+  isTlsProtocol,
+} from "../../../api/networking/gateway.ts";
 import { type GatewayPort, gatewayPort } from "../../gateway-ports.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import { serverOf } from "../routes/listener-tls.ts";
 import { listenersOf, serves } from "../routes/listeners.ts";
 import {
   type GatewaysDeps,
   httpOf,
-  membersOf,
+  meshServersOf,
   readServerHost,
   type Server,
   tcpOf,
@@ -20,16 +24,16 @@ import {
 export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
   const ports: GatewayPort[] = [];
   /** By address and port, the Workload that serves it. */
-  const taken = new Map<string, string>();
+  const owners = new Map<string, string>();
   deps.workloads.forEach((workload, index) => {
     const { selector } = workload;
     if (selector.is !== "agent") return;
-    for (const [place, servers] of serversByPlace(workload, deps)) {
-      const other = taken.get(place);
+    for (const [socket, servers] of serversBySocket(workload, deps)) {
+      const other = owners.get(socket);
       const [first] = servers;
       if (first === undefined) continue;
       if (other === undefined) {
-        taken.set(place, `${workload.namespace}/${workload.name}`);
+        owners.set(socket, `${workload.namespace}/${workload.name}`);
         ports.push(compilePort(index, workload, selector, [first, ...servers.slice(1)], deps));
       } else
         deps.problems.warn(
@@ -42,22 +46,22 @@ export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
   return ports;
 }
 
-function serversByPlace(workload: LocalWorkload, deps: GatewaysDeps): Map<string, Server[]> {
-  const byPlace = new Map<string, Server[]>();
+function serversBySocket(workload: LocalWorkload, deps: GatewaysDeps): Map<string, Server[]> {
+  const bySocket = new Map<string, Server[]>();
   const istio = deps.sources.Gateway.filter(({ spec }) =>
-    labelsHold(spec.selector ?? {}, workload.labels),
+    labelsMatch(spec.selector ?? {}, workload.labels),
   );
   const servers = [
     ...istio.flatMap((gateway) => gateway.spec.servers.map((spec, at) => ({ gateway, spec, at }))),
     ...listeningServers(workload, deps),
   ];
   for (const server of servers) {
-    const place = `${addressOf(server) ?? "*"} ${server.spec.port.number}`;
-    const there = byPlace.get(place);
-    if (there === undefined) byPlace.set(place, [server]);
+    const socket = `${addressOf(server) ?? "*"} ${server.spec.port.number}`;
+    const there = bySocket.get(socket);
+    if (there === undefined) bySocket.set(socket, [server]);
     else there.push(server);
   }
-  return byPlace;
+  return bySocket;
 }
 
 /** Undefined: to every address. A second listener for all of them would take its clients away from the first. */
@@ -77,31 +81,31 @@ const listeningServers = (workload: LocalWorkload, deps: GatewaysDeps): Server[]
       return spec === undefined ? [] : { gateway: owner, spec, at, listener };
     });
 
-const placeOf = ({ at, listener }: Server): string =>
+const serverPath = ({ at, listener }: Server): string =>
   `spec.${listener === undefined ? "servers" : "listeners"}[${at}]`;
 const pathOf = (server: Server, field: "number" | "protocol"): string => {
-  if (server.listener === undefined) return `${placeOf(server)}.port.${field}`;
-  return `${placeOf(server)}.${field === "number" ? "port" : field}`;
+  if (server.listener === undefined) return `${serverPath(server)}.port.${field}`;
+  return `${serverPath(server)}.${field === "number" ? "port" : field}`;
 };
 
 const SERVES = { http: httpOf, tls: tlsOf, tcp: tcpOf };
 function kindOf({ port }: GatewayServerSpec): keyof typeof SERVES {
-  if (saysTls(port.protocol)) return "tls";
-  return saysHttp(port.protocol) ? "http" : "tcp";
+  if (isTlsProtocol(port.protocol)) return "tls";
+  return isHttpProtocol(port.protocol) ? "http" : "tcp";
 }
 
 /** The name in a ClientHello chooses one server: the first that has it. */
-function tellTaken(servers: readonly Server[], problems: ProblemList): void {
-  const taken = new Map<string, Server>();
+function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemList): void {
+  const owners = new Map<string, Server>();
   for (const server of servers) {
     // Neither is chosen by names that clients of the others ask for.
     if (["ISTIO_MUTUAL", "AUTO_PASSTHROUGH"].includes(server.spec.tls?.mode ?? "")) continue;
     for (const { host } of server.spec.hosts.map(readServerHost)) {
-      const first = taken.get(host) ?? server;
-      taken.set(host, first);
+      const first = owners.get(host) ?? server;
+      owners.set(host, first);
       if (first === server) continue;
-      const reason = `has ${host}, which port ${server.spec.port.number} serves as ${placeOf(first)} of ${first.gateway.title} says`;
-      problems.warn(server.gateway.title, placeOf(server), reason);
+      const reason = `has ${host}, which port ${server.spec.port.number} serves as ${serverPath(first)} of ${first.gateway.title} says`;
+      problems.warn(server.gateway.title, serverPath(server), reason);
     }
   }
 }
@@ -126,7 +130,7 @@ function compilePort(
       );
     return isAlike;
   });
-  if (kind === "tls") tellTaken(alike, deps.problems);
+  if (kind === "tls") warnAboutDuplicateHosts(alike, deps.problems);
   const address = addressOf(servers[0]);
   const at: InboundPort = {
     ...gatewayPort(spec.port.number, settings),
@@ -139,6 +143,6 @@ function compilePort(
     at,
     ...(settings.hasProxyHeader === true ? { hasProxyHeader: true } : {}),
     serves: SERVES[kind](alike, workload, deps),
-    ...membersOf(alike, workload, deps),
+    ...meshServersOf(alike, workload, deps),
   };
 }

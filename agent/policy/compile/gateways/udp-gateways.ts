@@ -12,7 +12,7 @@ export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {
     for (const listener of udpListeners(workload, deps)) {
       const { port } = listener.spec;
       const there = byPort.get(port) ?? portOf(index, port, selector, deps);
-      const reason = whyNot(workload, selector, there, deps);
+      const reason = notServedReason(workload, selector, there, deps);
       if (reason !== undefined) {
         const { owner, at } = listener;
         deps.problems.warn(owner.title, `spec.listeners[${at}].port`, reason);
@@ -31,7 +31,7 @@ const udpListeners = (workload: LocalWorkload, { sources }: GatewaysDeps): Liste
     .filter(({ spec }) => spec.protocol === "UDP");
 
 /** Undefined: the workload serves it. */
-function whyNot(
+function notServedReason(
   { namespace, name }: LocalWorkload,
   { hasProxyHeader }: GatewaySettings,
   { workload }: GatewayDatagrams,

@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import { OUTBOUND_PORT_FIRST } from "../../../api/schema/constants.ts";
-import { PortBook, SLOTS_PER_BLOCK, SlotBook } from "./allocators.ts";
+import { PortAllocator, SLOTS_PER_BLOCK, SlotAllocator } from "./allocators.ts";
 
 test("an owner keeps its slots from one adopted draft to the next", () => {
-  const book = new SlotBook(10, 1000);
-  const first = book.draft();
+  const allocator = new SlotAllocator(10, 1000);
+  const first = allocator.draft();
   const before = [first.take("a"), first.take("b")];
   expect(first.take("a")).toBe(before[0] ?? -1);
-  expect(book.adopt(first.change())).toEqual([]);
-  const second = book.draft();
+  expect(allocator.adopt(first.change())).toEqual([]);
+  const second = allocator.draft();
   expect([second.take("b"), second.take("c"), second.take("a")]).toEqual([
     before[1],
     10 + 2 * SLOTS_PER_BLOCK,
@@ -17,41 +17,41 @@ test("an owner keeps its slots from one adopted draft to the next", () => {
 });
 
 test("a draft that is thrown away changes nothing", () => {
-  const book = new SlotBook(0, 1000);
-  book.adopt(withKeys(book, "a").change());
-  book.draft().take("thrown away");
-  expect(book.draft().take("b")).toBe(SLOTS_PER_BLOCK);
+  const allocator = new SlotAllocator(0, 1000);
+  allocator.adopt(withKeys(allocator, "a").change());
+  allocator.draft().take("thrown away");
+  expect(allocator.draft().take("b")).toBe(SLOTS_PER_BLOCK);
 });
 
 test("blocks change hands only when no fresh one is left, longest given up first, and are told to be cleared", () => {
-  const book = new SlotBook(0, 3 * SLOTS_PER_BLOCK);
-  book.adopt(withKeys(book, "a", "b").change());
-  book.adopt(withKeys(book, "b").change());
-  book.adopt(withKeys(book, "b", "fresh").change());
-  book.adopt(withKeys(book, "fresh").change());
-  const draft = book.draft();
+  const allocator = new SlotAllocator(0, 3 * SLOTS_PER_BLOCK);
+  allocator.adopt(withKeys(allocator, "a", "b").change());
+  allocator.adopt(withKeys(allocator, "b").change());
+  allocator.adopt(withKeys(allocator, "b", "fresh").change());
+  allocator.adopt(withKeys(allocator, "fresh").change());
+  const draft = allocator.draft();
   expect([draft.take("fresh"), draft.take("next"), draft.take("last"), draft.take("none")]).toEqual(
     [10, 0, 5, undefined],
   );
-  expect(book.adopt(draft.change())).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
+  expect(allocator.adopt(draft.change())).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
 });
 
 test("workloads keep their port over a restart, and 99 is all there are", () => {
-  const book = new PortBook([
+  const allocator = new PortAllocator([
     ["default/a", 15105],
     ["default/outside", 80],
   ]);
-  const draft = book.draft();
+  const draft = allocator.draft();
   expect(draft.take("default/a")).toBe(15105);
-  const taken = Array.from({ length: 99 }, (_, i) => draft.take(`default/w${i}`));
-  expect(new Set(taken).size).toBe(99);
-  expect(taken.filter((port) => port === undefined).length).toBe(1);
-  expect(taken.includes(15105)).toBe(false);
-  expect(taken.includes(OUTBOUND_PORT_FIRST)).toBe(true);
+  const ports = Array.from({ length: 99 }, (_, i) => draft.take(`default/w${i}`));
+  expect(new Set(ports).size).toBe(99);
+  expect(ports.filter((port) => port === undefined).length).toBe(1);
+  expect(ports.includes(15105)).toBe(false);
+  expect(ports.includes(OUTBOUND_PORT_FIRST)).toBe(true);
 });
 
-function withKeys(book: SlotBook, ...keys: string[]) {
-  const draft = book.draft();
+function withKeys(allocator: SlotAllocator, ...keys: string[]) {
+  const draft = allocator.draft();
   for (const key of keys) draft.take(key);
   return draft;
 }
@@ -61,12 +61,12 @@ test("a book of many remembers all of them over a restart, and nothing that is n
     { length: 200_000 },
     (_, i) => [`${i}`, 3 + i * SLOTS_PER_BLOCK] as const,
   );
-  const book = new SlotBook(3, 3 + 300_000 * SLOTS_PER_BLOCK, [
+  const allocator = new SlotAllocator(3, 3 + 300_000 * SLOTS_PER_BLOCK, [
     ...known,
     ["askew", 4],
     ["low", -2],
   ]);
-  const draft = book.draft();
+  const draft = allocator.draft();
   expect(draft.take("199999")).toBe(3 + 199_999 * SLOTS_PER_BLOCK);
   expect(draft.take("askew")).toBe(3 + 200_000 * SLOTS_PER_BLOCK);
 });

@@ -9,7 +9,7 @@ export const SLOTS_PER_BLOCK = 5;
 type Entry = readonly [key: string, number: number];
 
 /** A book as plain data, for another thread. */
-export interface BookState {
+export interface AllocatorState {
   readonly first: number;
   readonly last: number;
   readonly entries: readonly Entry[];
@@ -18,7 +18,7 @@ export interface BookState {
 }
 
 /** What a draft changes in its book, as plain data. */
-export interface BookChange {
+export interface AllocatorChange {
   /** All entries that the book keeps from now on. */
   readonly entries: readonly Entry[];
   /** Numbers that had another owner before. */
@@ -39,18 +39,18 @@ export class SlotDraft {
     return this.#numbers.take(key);
   }
 
-  get taken(): ReadonlyMap<string, number> {
-    return this.#numbers.taken;
+  get allocated(): ReadonlyMap<string, number> {
+    return this.#numbers.allocated;
   }
 
   /** `forgotten`: keys whose entries the caller keeps from now on. Their slots stay in use. */
-  change(forgotten: readonly string[] = []): BookChange {
+  change(forgotten: readonly string[] = []): AllocatorChange {
     return this.#numbers.change(new Set(forgotten));
   }
 }
 
-export class SlotBook {
-  readonly #book: NumberBook;
+export class SlotAllocator {
+  readonly #allocator: NumberAllocator;
 
   /** Blocks lie in [first, capacity). `known`: what `entries` gave when the last good snapshot was written. */
   constructor(
@@ -58,38 +58,38 @@ export class SlotBook {
     capacity: number,
     known: Iterable<readonly [key: string, slot: number]> = [],
   ) {
-    this.#book = new NumberBook(first, capacity - SLOTS_PER_BLOCK, SLOTS_PER_BLOCK);
-    this.#book.remember(known);
+    this.#allocator = new NumberAllocator(first, capacity - SLOTS_PER_BLOCK, SLOTS_PER_BLOCK);
+    this.#allocator.remember(known);
   }
 
-  static of(state: BookState): SlotBook {
-    const book = new SlotBook(state.first, state.last + SLOTS_PER_BLOCK);
-    book.#book.restore(state);
-    return book;
+  static of(state: AllocatorState): SlotAllocator {
+    const allocator = new SlotAllocator(state.first, state.last + SLOTS_PER_BLOCK);
+    allocator.#allocator.restore(state);
+    return allocator;
   }
 
-  get state(): BookState {
-    return this.#book.state;
+  get state(): AllocatorState {
+    return this.#allocator.state;
   }
 
   /** Key and first slot of every block in use: written beside the snapshot, so that both survive a restart together. */
   get entries(): readonly (readonly [key: string, slot: number])[] {
-    return this.#book.entries;
+    return this.#allocator.entries;
   }
 
   /** `forgotten`: entries that the book has forgotten, and that count for this draft again. It frees those that it does not take. */
   draft(forgotten: readonly (readonly [key: string, slot: number])[] = []): SlotDraft {
-    return new SlotDraft(this.#book.draft(forgotten));
+    return new SlotDraft(this.#allocator.draft(forgotten));
   }
 
   /** The caller keeps these entries from now on. Their slots stay in use. */
   forget(keys: readonly string[]): void {
-    this.#book.forget(keys);
+    this.#allocator.forget(keys);
   }
 
   /** The draft's snapshot goes live. Returns slots that change hands: write 0 to each before the swap. */
-  adopt(change: BookChange): readonly number[] {
-    this.#book.adopt(change);
+  adopt(change: AllocatorChange): readonly number[] {
+    this.#allocator.adopt(change);
     return change.reused.flatMap((first) =>
       Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i),
     );
@@ -112,40 +112,40 @@ export class PortDraft {
     return this.#numbers.take(workload);
   }
 
-  change(): BookChange {
+  change(): AllocatorChange {
     return this.#numbers.change(new Set());
   }
 }
 
-export class PortBook {
-  readonly #book = new NumberBook(OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST, 1);
+export class PortAllocator {
+  readonly #allocator = new NumberAllocator(OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST, 1);
 
   /** Ports already in use by name, e.g. from the last good snapshot, so that they survive a restart. */
   constructor(known: Iterable<readonly [workload: string, port: number]> = []) {
-    this.#book.remember(known);
+    this.#allocator.remember(known);
   }
 
-  static of(state: BookState): PortBook {
-    const book = new PortBook();
-    book.#book.restore(state);
-    return book;
+  static of(state: AllocatorState): PortAllocator {
+    const allocator = new PortAllocator();
+    allocator.#allocator.restore(state);
+    return allocator;
   }
 
-  get state(): BookState {
-    return this.#book.state;
+  get state(): AllocatorState {
+    return this.#allocator.state;
   }
 
   draft(): PortDraft {
-    return new PortDraft(this.#book.draft());
+    return new PortDraft(this.#allocator.draft());
   }
 
-  adopt(change: BookChange): void {
-    this.#book.adopt(change);
+  adopt(change: AllocatorChange): void {
+    this.#allocator.adopt(change);
   }
 }
 
 /** Numbers `first`, `first + step`, ... up to `last`, by key. */
-class NumberBook {
+class NumberAllocator {
   readonly #first: number;
   readonly #last: number;
   readonly #step: number;
@@ -164,16 +164,16 @@ class NumberBook {
 
   remember(known: Iterable<readonly [string, number]>): void {
     const byKey = new Map<string, number>();
-    const taken = new Set<number>();
+    const allocated = new Set<number>();
     let next = this.#first;
     for (const [key, number] of known) {
-      if (!this.#isOurs(number) || taken.has(number)) continue;
+      if (!this.#isOurs(number) || allocated.has(number)) continue;
       byKey.set(key, number);
-      taken.add(number);
+      allocated.add(number);
       next = Math.max(next, number + this.#step);
     }
     const gaps: number[] = [];
-    for (let n = this.#first; n < next; n += this.#step) if (!taken.has(n)) gaps.push(n);
+    for (let n = this.#first; n < next; n += this.#step) if (!allocated.has(n)) gaps.push(n);
     this.#byKey = byKey;
     this.#free = gaps;
     this.#next = next;
@@ -183,12 +183,12 @@ class NumberBook {
     return [...this.#byKey];
   }
 
-  get state(): BookState {
+  get state(): AllocatorState {
     const { entries } = this;
     return { first: this.#first, last: this.#last, entries, free: this.#free, next: this.#next };
   }
 
-  restore({ entries, free, next }: BookState): void {
+  restore({ entries, free, next }: AllocatorState): void {
     this.#byKey = new Map(entries);
     this.#free = [...free];
     this.#next = next;
@@ -214,7 +214,7 @@ class NumberBook {
     });
   }
 
-  adopt({ entries, reused, freed, next }: BookChange): void {
+  adopt({ entries, reused, freed, next }: AllocatorChange): void {
     // In place: after days of churn the queue holds most numbers of the range.
     this.#free.splice(0, reused.length);
     for (const number of freed) this.#free.push(number);
@@ -224,7 +224,7 @@ class NumberBook {
 }
 
 class NumberDraft {
-  readonly taken = new Map<string, number>();
+  readonly allocated = new Map<string, number>();
   readonly reused: number[] = [];
   readonly before: ReadonlyMap<string, number>;
   readonly #free: readonly number[];
@@ -254,19 +254,19 @@ class NumberDraft {
   }
 
   take(key: string): number | undefined {
-    const known = this.taken.get(key) ?? this.before.get(key);
+    const known = this.allocated.get(key) ?? this.before.get(key);
     const number = known ?? this.#fresh();
-    if (number !== undefined) this.taken.set(key, number);
+    if (number !== undefined) this.allocated.set(key, number);
     return number;
   }
 
-  change(forgotten: ReadonlySet<string>): BookChange {
-    const { taken, reused, next } = this;
+  change(forgotten: ReadonlySet<string>): AllocatorChange {
+    const { allocated, reused, next } = this;
     const reusedSet = new Set(reused);
     const freed: number[] = [];
     for (const [key, number] of this.before)
-      if (!taken.has(key) && !reusedSet.has(number)) freed.push(number);
-    return { entries: [...taken].filter(([key]) => !forgotten.has(key)), reused, freed, next };
+      if (!allocated.has(key) && !reusedSet.has(number)) freed.push(number);
+    return { entries: [...allocated].filter(([key]) => !forgotten.has(key)), reused, freed, next };
   }
 
   #fresh(): number | undefined {

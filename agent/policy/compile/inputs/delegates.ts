@@ -55,10 +55,12 @@ function merged(
       problems.warn(part.title, `spec.http[${i}].match`, reason);
       return [];
     }
-    const said = Object.fromEntries(Object.entries(own).filter(([, value]) => value !== undefined));
+    const ownFields = Object.fromEntries(
+      Object.entries(own).filter(([, value]) => value !== undefined),
+    );
     return {
       ...inherited(root, own),
-      ...withNamespace(said, part.namespace),
+      ...withNamespace(ownFields, part.namespace),
       name: [name, own.name].filter(Boolean).join("-"),
       match: matches,
     };

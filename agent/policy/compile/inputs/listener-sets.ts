@@ -26,15 +26,15 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   sets: readonly Resource<ListenerSetSpec>[],
   problems: Problems,
 ): (Omit<Gateway, "spec"> & { readonly spec: WholeGateway })[] {
-  const taken = new Map<Gateway, Resource<ListenerSetSpec>[]>();
+  const attached = new Map<Gateway, Resource<ListenerSetSpec>[]>();
   for (const set of sets) {
     const { name, namespace = set.namespace } = set.spec.parentRef;
     const called = `Gateway ${namespace}/${name}`;
     const parent = gateways.find((one) => one.name === name && one.namespace === namespace);
     if (parent === undefined)
       problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`);
-    else if (takesSets(parent, set.namespace))
-      taken.set(parent, [...(taken.get(parent) ?? []), set]);
+    else if (acceptsSets(parent, set.namespace))
+      attached.set(parent, [...(attached.get(parent) ?? []), set]);
     else
       problems.warn(
         set.title,
@@ -43,12 +43,12 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
       );
   }
   return gateways.map((gateway) => {
-    const own = taken.get(gateway);
+    const own = attached.get(gateway);
     return own === undefined ? gateway : { ...gateway, spec: { ...gateway.spec, sets: own } };
   });
 }
 
-function takesSets({ namespace, spec }: Resource<ListenersSpec>, theirs: string): boolean {
+function acceptsSets({ namespace, spec }: Resource<ListenersSpec>, theirs: string): boolean {
   const { from = "None", selector } = spec.allowedListeners?.namespaces ?? {};
   return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs);
 }

@@ -1,6 +1,6 @@
 // Which namespaces a Gateway of the Gateway API takes routes and ListenerSets from.
 import type { AllowedRoutesSpec } from "../../../api/gateway-api/gateway-api.ts";
-import { type Labels, labelsHold } from "../../match/labels.ts";
+import { type Labels, labelsMatch } from "../../match/labels.ts";
 
 type Namespaces = NonNullable<AllowedRoutesSpec["namespaces"]>;
 type Selector = NonNullable<Namespaces["selector"]>;
@@ -17,7 +17,7 @@ export function selectsNamespace(
 
 function selects({ matchLabels = {}, matchExpressions = [] }: Selector, labels: Labels): boolean {
   return (
-    labelsHold(matchLabels, labels) &&
+    labelsMatch(matchLabels, labels) &&
     matchExpressions.every(({ key, operator, values = [] }) => {
       const value = Object.hasOwn(labels, key) ? labels[key] : undefined;
       const isIn = value !== undefined && values.includes(value);

@@ -1,10 +1,10 @@
 // How many data threads a host's workloads ask for by their ProxyConfigs.
 import type { ProxyConfigSpec } from "../../../api/networking/proxy-config.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { Rule } from "./rule.ts";
 
-interface Carried {
+interface SelectableWorkload {
   readonly namespace: string;
   readonly labels: Labels;
 }
@@ -12,7 +12,7 @@ interface Carried {
 /** Undefined: one a core, as for any workload without a number. */
 export function dataThreadsOf(
   configs: readonly Rule<ProxyConfigSpec>[],
-  workloads: readonly Carried[],
+  workloads: readonly SelectableWorkload[],
   rootNamespace: string,
 ): number | undefined {
   const wanted = workloads.map((one) => concurrencyOf(configs, one, rootNamespace) ?? 0);
@@ -23,18 +23,18 @@ export function dataThreadsOf(
 /** The one that selects the workload, then its namespace's, then the mesh's: each says what those before it leave out. */
 function concurrencyOf(
   configs: readonly Rule<ProxyConfigSpec>[],
-  { namespace, labels }: Carried,
+  { namespace, labels }: SelectableWorkload,
   rootNamespace: string,
 ): number | undefined {
   const own = configs.filter((one) => one.namespace === namespace);
   const selects = ({ spec: { selector } }: Rule<ProxyConfigSpec>): boolean =>
-    selector?.matchLabels !== undefined && labelsHold(selector.matchLabels, labels);
-  const holdsForAll = ({ spec }: Rule<ProxyConfigSpec>): boolean =>
+    selector?.matchLabels !== undefined && labelsMatch(selector.matchLabels, labels);
+  const appliesToAll = ({ spec }: Rule<ProxyConfigSpec>): boolean =>
     spec.selector?.matchLabels === undefined;
   const inOrder = [
     own.find(selects),
-    own.find(holdsForAll),
-    configs.find((one) => one.namespace === rootNamespace && holdsForAll(one)),
+    own.find(appliesToAll),
+    configs.find((one) => one.namespace === rootNamespace && appliesToAll(one)),
   ];
   return inOrder.find((one) => one?.spec.concurrency !== undefined)?.spec.concurrency;
 }

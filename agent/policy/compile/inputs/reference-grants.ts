@@ -34,7 +34,7 @@ export class ReferenceGrants {
     name: string,
   ): boolean {
     if (from.namespace === namespace) return true;
-    const way = `${from.kind} ${from.namespace} ${kind} ${namespace}`;
-    return this.#granted.has(`${way} ${name}`) || this.#granted.has(`${way} *`);
+    const keyPrefix = `${from.kind} ${from.namespace} ${kind} ${namespace}`;
+    return this.#granted.has(`${keyPrefix} ${name}`) || this.#granted.has(`${keyPrefix} *`);
   }
 }

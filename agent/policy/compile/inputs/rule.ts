@@ -1,6 +1,6 @@
 // A resource as the compiler sees it, and the list that collects compile errors.
 import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
-import type { ClosedPart } from "../../../api/session/session.ts";
+import type { FailClosedResource } from "../../../api/session/session.ts";
 import type { Problem } from "../../../base/result.ts";
 
 export interface Rule<Spec> {
@@ -17,7 +17,7 @@ export interface Rule<Spec> {
 /** Told once each: the same rule is read again for every port and namespace it touches. */
 export class ProblemList {
   readonly #problems = new Map<string, Problem>();
-  readonly #closed: ClosedPart[] = [];
+  readonly #closed: FailClosedResource[] = [];
   #warnings = 0;
 
   error(document: string, path: string, reason: string): void {
@@ -39,11 +39,11 @@ export class ProblemList {
 
   /** This version knows the document only in part, and enforces its closed form. */
   closed(document: string, unknown: readonly string[]): void {
-    if (this.#closed.length < CLOSED_MAX) this.#closed.push({ document, unknown });
+    if (this.#closed.length < FAIL_CLOSED_MAX) this.#closed.push({ document, unknown });
     for (const path of unknown) this.warn(document, path, UNKNOWN_PART);
   }
 
-  get closedParts(): readonly ClosedPart[] {
+  get closedParts(): readonly FailClosedResource[] {
     return this.#closed;
   }
 
@@ -56,7 +56,7 @@ export class ProblemList {
 export const PROBLEMS_MAX = 1000;
 
 /** Documents that a snapshot names as closed. */
-const CLOSED_MAX = 100;
+const FAIL_CLOSED_MAX = 100;
 
 const UNKNOWN_PART =
   "is unknown to this version, which therefore refuses more than the resource says: upgrade the agent";

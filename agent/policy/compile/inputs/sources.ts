@@ -34,7 +34,7 @@ import {
   titleOf,
 } from "../../../api/resource.ts";
 import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { closedFor, closedForm } from "../../fail-closed/closed-form.ts";
+import { closedFor, failClosedForm } from "../../fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
 import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
 import type { ProblemList, Rule } from "./rule.ts";
@@ -63,7 +63,7 @@ export function sortSources(
   const all = <Spec>(kind: Kind, read: (doc: ResourceDocument) => Spec): Rule<Spec>[] =>
     inOrder
       .filter((doc) => kindOf(doc) === kind)
-      .sort(kind.endsWith("Route") || kind === "ListenerSet" ? byAgeAndPlace : () => 0)
+      .sort(kind.endsWith("Route") || kind === "ListenerSet" ? byAgeAndNamespace : () => 0)
       .map((doc) => ({
         name: doc.metadata.name,
         namespace: doc.metadata.namespace,
@@ -112,7 +112,7 @@ const byAge = ({ metadata: a }: ResourceDocument, { metadata: b }: ResourceDocum
   compareText(a.namespace, b.namespace);
 
 /** As the Gateway API does: the namespace comes before the name. */
-const byAgeAndPlace = (a: ResourceDocument, b: ResourceDocument): number =>
+const byAgeAndNamespace = (a: ResourceDocument, b: ResourceDocument): number =>
   compareText(a.metadata.creationTimestamp ?? "", b.metadata.creationTimestamp ?? "") ||
   compareText(a.metadata.namespace, b.metadata.namespace) ||
   compareText(a.metadata.name, b.metadata.name);
@@ -126,7 +126,7 @@ function enforceable(
   doc: ResourceDocument,
   problems: ProblemList,
 ): ResourceDocument | readonly ResourceDocument[] {
-  const { document = [], unknown } = closedForm(doc);
+  const { document = [], unknown } = failClosedForm(doc);
   const parts = unknown.length > 0 ? unknown : closedFor(doc);
   if (parts.length > 0) problems.closed(titleOf(doc), parts);
   return document;

@@ -1,11 +1,11 @@
 // Which routes of the Gateway API are attached to which listeners and Services, and for which hosts. What is attached to nothing is told.
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
-import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
 import type { ServiceSource } from "../services/services.ts";
-import { type Listener, listenersOf, takesKind, takesNamespace } from "./listeners.ts";
+import { acceptsKind, acceptsNamespace, type Listener, listenersOf } from "./listeners.ts";
 
 /** Fields that all kinds of routes have. */
 interface AttachedSpec {
@@ -17,7 +17,7 @@ export type Route<Spec> = Rule<Spec> & { readonly kind: RouteKind };
 export interface AttachedDeps {
   readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry">;
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly problems: ProblemList;
 }
 
@@ -111,8 +111,8 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       return;
     }
     let left = all;
-    for (const [takes, at, reason] of conditions(route, ref, path, name)) {
-      const next = left.filter(takes);
+    for (const [accepts, at, reason] of conditions(route, ref, path, name)) {
+      const next = left.filter(accepts);
       if (next.length === 0) {
         problems.warn(route.title, at, reason(left));
         return;
@@ -163,7 +163,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
 const OLDER_GROUP = "gateway.networking.x-k8s.io";
 
 type Condition = readonly [
-  takes: (one: Listener) => boolean,
+  accepts: (one: Listener) => boolean,
   at: string,
   /** Why none of these takes it. */
   reason: (left: readonly Listener[]) => string,
@@ -189,12 +189,12 @@ function conditions(
       () => `is ${ref.port}, where ${gateway} has no such listener`,
     ],
     [
-      (one) => takesKind(one, kind),
+      (one) => acceptsKind(one, kind),
       path,
       () => `names ${gateway}, whose listener takes no ${kind} there`,
     ],
     [
-      (one) => takesNamespace(one, namespace),
+      (one) => acceptsNamespace(one, namespace),
       path,
       () =>
         `names ${gateway}, which takes no routes of namespace ${namespace}: say so in allowedRoutes of its listener`,
@@ -215,20 +215,20 @@ export function commonHosts({ spec }: Route<AttachedSpec>, { host }: Listener): 
   const own = spec.hostnames?.length ? spec.hostnames : ["*"];
   const common = own.flatMap((written) => {
     const name = written.toLowerCase().replace(/\.$/, "");
-    if (name === host || wildcardHolds(host, name)) return name;
-    return wildcardHolds(name, host) ? host : [];
+    if (name === host || wildcardMatches(host, name)) return name;
+    return wildcardMatches(name, host) ? host : [];
   });
   return [...new Set(common)];
 }
 
 /** How exactly the route names that host: the greater comes first, also where a listener narrows a wildcard to the same name. */
-export const exactness = ({ spec }: Route<AttachedSpec>, name: string): number =>
+export const hostSpecificity = ({ spec }: Route<AttachedSpec>, name: string): number =>
   Math.max(
     0,
     ...(spec.hostnames ?? []).map((written) => {
       const own = written.toLowerCase().replace(/\.$/, "");
       if (own === name && !own.startsWith("*")) return EXACT;
-      return own === name || wildcardHolds(own, name) ? own.length : 0;
+      return own === name || wildcardMatches(own, name) ? own.length : 0;
     }),
   );
 /** More than a wildcard is long. */

@@ -1,6 +1,6 @@
 // Services that routes of the Gateway API name, as clusters.
 import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
-import type { HostBook } from "../../match/hosts.ts";
+import type { HostResolver } from "../../match/hosts.ts";
 import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { GatewayClient } from "../services/backend-tls.ts";
@@ -8,7 +8,7 @@ import type { Clusters } from "../services/clusters.ts";
 import type { ServiceSource } from "../services/services.ts";
 
 /** Who calls a backend. */
-export interface Caller {
+export interface BackendClient {
   readonly clientNamespace: string;
   /** Absent: a caller within the mesh. */
   readonly gateway?: GatewayClient | undefined;
@@ -16,7 +16,7 @@ export interface Caller {
 
 export interface BackendsDeps {
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly clusters: Clusters;
   readonly grants: ReferenceGrants;
   readonly problems: ProblemList;
@@ -34,7 +34,7 @@ export class Backends {
     from: Referrer,
     ref: BackendRefSpec,
     path: string,
-    { clientNamespace, gateway }: Caller,
+    { clientNamespace, gateway }: BackendClient,
   ): number | undefined {
     const { clusters, services, problems } = this.#deps;
     const service = this.#serviceOf(from, ref, path);
@@ -59,18 +59,18 @@ export class Backends {
   #serviceOf(from: Referrer, ref: BackendRefSpec, path: string): number | undefined {
     const { hosts, grants, problems } = this.#deps;
     const { group = "", kind = "Service", name, namespace = from.namespace } = ref;
-    const tell = (field: string, reason: string): undefined => {
+    const warn = (field: string, reason: string): undefined => {
       problems.warn(from.title, `${path}.${field}`, reason);
     };
     const isHost = group === "networking.istio.io" && kind === "Hostname";
     if (!isHost && !(group === "" && kind === "Service"))
-      return tell("kind", `is ${kind} of group "${group}": only Service and Hostname get requests`);
+      return warn("kind", `is ${kind} of group "${group}": only Service and Hostname get requests`);
     if (!isHost && !grants.allow(from, "Service", namespace, name))
-      return tell(
+      return warn(
         "namespace",
         `is ${namespace}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name Service ${name}`,
       );
     const found = hosts.find(name, isHost ? from.namespace : namespace);
-    return found ?? tell("name", `means ${hosts.resolve(name, namespace)}, which does not exist`);
+    return found ?? warn("name", `means ${hosts.resolve(name, namespace)}, which does not exist`);
   }
 }

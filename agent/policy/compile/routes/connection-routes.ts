@@ -14,10 +14,10 @@ import {
   AttachedRoutes,
   commonHosts,
   EXACT,
-  exactness,
+  hostSpecificity,
   type Route,
 } from "./attached-routes.ts";
-import { Backends, type BackendsDeps, type Caller } from "./backends.ts";
+import { type BackendClient, Backends, type BackendsDeps } from "./backends.ts";
 import { byRank } from "./http-route-match.ts";
 import type { Listener } from "./listeners.ts";
 
@@ -43,12 +43,12 @@ export class ConnectionRoutes {
 
   at(listener: Listener, clientNamespace: string): TcpRoute[] {
     const { grants, problems } = this.#deps;
-    const isRead = listener.spec.tls?.mode !== "Passthrough"; // else clients bring their own TLS
-    const gateway = isRead ? gatewayClient(listener.gateway, grants, problems) : undefined;
+    const isTerminated = listener.spec.tls?.mode !== "Passthrough"; // else clients bring their own TLS
+    const gateway = isTerminated ? gatewayClient(listener.gateway, grants, problems) : undefined;
     const caller = { clientNamespace, gateway };
     const byName = this.#tls.at(listener).flatMap((route) =>
       commonHosts(route, listener).map((name) => ({
-        rank: [name.startsWith("*") ? name.length : EXACT, exactness(route, name)],
+        rank: [name.startsWith("*") ? name.length : EXACT, hostSpecificity(route, name)],
         route: this.#compile(route, { serverNames: [name] }, caller),
       })),
     );
@@ -88,7 +88,7 @@ export class ConnectionRoutes {
   }
 
   /** A backend that cannot take its share refuses it. */
-  #compile(route: ConnectionRoute, match: TcpMatch = {}, caller: Caller): TcpRoute {
+  #compile(route: ConnectionRoute, match: TcpMatch = {}, caller: BackendClient): TcpRoute {
     const [{ name, backendRefs } = { name: undefined, backendRefs: [] }] = route.spec.rules;
     const destinations = backendRefs.map((ref, i): Destination => {
       const path = `spec.rules[0].backendRefs[${i}]`;

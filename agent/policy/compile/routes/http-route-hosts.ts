@@ -1,7 +1,7 @@
 // HTTPRoutes where requests meet them: at the listeners of a gateway's port, host by host, and at the ports of Services.
 import type { HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
 import { defaultHttpRoute, NO_HEADERS } from "../../default-route.ts";
-import { wildcardHolds } from "../../match/hosts.ts";
+import { wildcardMatches } from "../../match/hosts.ts";
 import type { HttpMatch, HttpRoute } from "../../routing.ts";
 import type { Sources } from "../inputs/sources.ts";
 import { gatewayClient } from "../services/backend-tls.ts";
@@ -10,13 +10,13 @@ import {
   type AttachedDeps,
   AttachedRoutes,
   commonHosts,
-  exactness,
+  hostSpecificity,
   type Route,
 } from "./attached-routes.ts";
 import { Backends, type BackendsDeps } from "./backends.ts";
 import { asHttpRoute } from "./grpc-routes.ts";
 import { byRank } from "./http-route-match.ts";
-import { type CalledAt, type RankedRoute, rankedRoutes } from "./http-route-rules.ts";
+import { type RankedRoute, type RouteTarget, rankedRoutes } from "./http-route-rules.ts";
 import type { Listener } from "./listeners.ts";
 import type { Rollouts } from "./rollouts.ts";
 import { reachable } from "./route-fields.ts";
@@ -24,7 +24,7 @@ import type { HostDrafts } from "./virtual-hosts.ts";
 
 type HttpRouteRule = Route<HttpRouteSpec>;
 interface RolloutDeps {
-  readonly rollouts: Pick<Rollouts, "shareRoutes">;
+  readonly rollouts: Pick<Rollouts, "splitRoutes">;
 }
 
 export class HttpRoutes {
@@ -45,7 +45,7 @@ export class HttpRoutes {
     this.#deps = deps;
   }
 
-  addTo(drafts: HostDrafts, listeners: readonly Listener[], called: CalledAt): void {
+  addTo(drafts: HostDrafts, listeners: readonly Listener[], called: RouteTarget): void {
     const { grants, problems, rollouts } = this.#deps;
     for (const { host, owner } of listeners) drafts.add(host, owner.title, []);
     const clientOf = ({ gateway }: Listener) => gatewayClient(gateway, grants, problems);
@@ -55,10 +55,13 @@ export class HttpRoutes {
       for (const [name, routes] of this.#byHost(own, listeners)) {
         for (const one of routes)
           if (!ranked.has(one)) ranked.set(one, rankedRoutes(one, this.#backends, at));
-        const found = [...routes].map((route) => ({ route, exactness: exactness(route, name) }));
+        const found = [...routes].map((route) => ({
+          route,
+          exactness: hostSpecificity(route, name),
+        }));
         const key = found.map(({ route, exactness: exact }) => `${exact} ${route.title}`).join();
         const merges = merged(found, (one) => ranked.get(one) ?? []);
-        drafts.add(name, key, rollouts.shareRoutes(merges, at));
+        drafts.add(name, key, rollouts.splitRoutes(merges, at));
       }
     }
   }
@@ -122,10 +125,10 @@ function merged(
 ): HttpRoute[] {
   const isMixed = new Set(called.map(({ route }) => route.kind)).size > 1;
   const all = called.flatMap(({ route: one, exactness: exact }) => {
-    const isForCalls = isMixed && one.kind === "GRPCRoute";
+    const isGrpcOnly = isMixed && one.kind === "GRPCRoute";
     return rankedOf(one).map(({ rank, route }) => ({
-      rank: [isForCalls ? 1 : 0, exact, ...rank],
-      route: isForCalls ? onlyCalls(route) : route,
+      rank: [isGrpcOnly ? 1 : 0, exact, ...rank],
+      route: isGrpcOnly ? onlyGrpc(route) : route,
     }));
   });
   return reachable(all.sort((a, b) => byRank(a.rank, b.rank)).map(({ route }) => route));
@@ -135,7 +138,7 @@ const GRPC = {
   name: "content-type",
   match: { is: "regex", value: "application/grpc(?:[+;].*)?" },
 } as const;
-const onlyCalls = (route: HttpRoute): HttpRoute => ({
+const onlyGrpc = (route: HttpRoute): HttpRoute => ({
   ...route,
   matches: (route.matches.length === 0 ? [{}] : route.matches).map((match: HttpMatch) => ({
     ...match,
@@ -146,7 +149,7 @@ const onlyCalls = (route: HttpRoute): HttpRoute => ({
 /** The listener's host that names it most exactly. */
 function nearest(hosts: readonly string[], name: string): string | undefined {
   if (hosts.includes(name)) return name;
-  const above = hosts.filter((host) => wildcardHolds(host, name));
+  const above = hosts.filter((host) => wildcardMatches(host, name));
   return above.reduce((best, host) => (host.length > best.length ? host : best), above[0] ?? "");
 }
 

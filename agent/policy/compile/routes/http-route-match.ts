@@ -6,7 +6,7 @@ import type { HttpMatch, NamedMatch, StringMatch } from "../../routing.ts";
 export interface SegmentMatch {
   readonly match: HttpMatch;
   /** What follows the prefix in the path that matched. Undefined: there is no prefix to replace. */
-  readonly behind: "" | "/" | undefined;
+  readonly separator: "" | "/" | undefined;
 }
 
 export function segmentMatches(spec: HttpRouteMatchSpec): SegmentMatch[] {
@@ -17,19 +17,19 @@ export function segmentMatches(spec: HttpRouteMatchSpec): SegmentMatch[] {
     ...named("queryParams", spec.queryParams, (name) => name),
   };
   if (type === "Exact")
-    return [{ match: { uri: { is: "exact", value }, ...rest }, behind: undefined }];
+    return [{ match: { uri: { is: "exact", value }, ...rest }, separator: undefined }];
   if (type === "RegularExpression")
-    return [{ match: { uri: { is: "regex", value }, ...rest }, behind: undefined }];
-  const prefix = bare(value);
-  if (prefix === "") return [{ match: rest, behind: "/" }];
+    return [{ match: { uri: { is: "regex", value }, ...rest }, separator: undefined }];
+  const prefix = withoutTrailingSlash(value);
+  if (prefix === "") return [{ match: rest, separator: "/" }];
   return [
-    { match: { uri: { is: "exact", value: prefix }, ...rest }, behind: "" },
-    { match: { uri: { is: "prefix", value: `${prefix}/` }, ...rest }, behind: "/" },
+    { match: { uri: { is: "exact", value: prefix }, ...rest }, separator: "" },
+    { match: { uri: { is: "prefix", value: `${prefix}/` }, ...rest }, separator: "/" },
   ];
 }
 
 /** Without the slash at its end, which means nothing. */
-export const bare = (path: string): string => path.replace(/\/+$/, "");
+export const withoutTrailingSlash = (path: string): string => path.replace(/\/+$/, "");
 
 /** Of one name the first counts. */
 function named<F extends "headers" | "queryParams">(
@@ -51,7 +51,7 @@ function named<F extends "headers" | "queryParams">(
  *  which takes everything. */
 export function rankOf(spec: HttpRouteMatchSpec): readonly number[] {
   const { type = "PathPrefix", value = "/" } = spec.path ?? {};
-  const length = type === "PathPrefix" ? bare(value).length : value.length;
+  const length = type === "PathPrefix" ? withoutTrailingSlash(value).length : value.length;
   const kind = { Exact: 3, PathPrefix: length === 0 ? 0 : 2, RegularExpression: 1 }[type];
   const method = spec.method === undefined ? 0 : 1;
   return [kind, length, method, spec.headers?.length ?? 0, spec.queryParams?.length ?? 0];

@@ -17,7 +17,7 @@ import type {
   HeaderField,
   HeaderOps,
   HttpRoute,
-  Mirror,
+  MirrorPolicy,
   RedirectAction,
   RetryPolicy,
   Rewrite,
@@ -25,8 +25,13 @@ import type {
 } from "../../routing.ts";
 import { milliseconds } from "../services/destination-rules.ts";
 import type { Route } from "./attached-routes.ts";
-import type { Backends, Caller } from "./backends.ts";
-import { bare, rankOf, type SegmentMatch, segmentMatches } from "./http-route-match.ts";
+import type { BackendClient, Backends } from "./backends.ts";
+import {
+  rankOf,
+  type SegmentMatch,
+  segmentMatches,
+  withoutTrailingSlash,
+} from "./http-route-match.ts";
 
 export interface RankedRoute {
   readonly rank: readonly number[];
@@ -34,7 +39,7 @@ export interface RankedRoute {
 }
 
 /** For whom routes are made. */
-export interface CalledAt extends Caller {
+export interface RouteTarget extends BackendClient {
   /** The port that the client called. */
   readonly port: number;
   /** Cluster of the Service that was called. Absent: a Gateway was. */
@@ -45,7 +50,7 @@ export interface CalledAt extends Caller {
 export function rankedRoutes(
   rule: Route<HttpRouteSpec>,
   backends: Backends,
-  at: CalledAt,
+  at: RouteTarget,
 ): RankedRoute[] {
   return (rule.spec.rules ?? [{}]).flatMap((spec, i) => {
     const compiler = new RuleCompiler(rule, spec, `spec.rules[${i}]`, backends, at);
@@ -70,28 +75,28 @@ class RuleCompiler {
   readonly #filters: readonly FilterSpec[];
   /** Those that decide about URLs may be an only backend's. */
   readonly #urls: readonly Pick<FilterSpec, "requestRedirect" | "urlRewrite">[];
-  readonly #at: CalledAt;
+  readonly #at: RouteTarget;
   readonly #forward: HttpRoute["action"];
   /** 500, as the Gateway API wants it; a gRPC client is told that the service is unavailable. */
-  readonly #lost: number;
+  readonly #noBackendStatus: number;
 
   constructor(
     rule: Route<HttpRouteSpec>,
     spec: HttpRouteRuleSpec,
     path: string,
     backends: Backends,
-    at: CalledAt,
+    at: RouteTarget,
   ) {
     this.#filters = spec.filters ?? [];
     const [only] = spec.backendRefs ?? [];
     this.#urls = [...this.#filters, ...(only?.weight === 0 ? [] : (only?.filters ?? []))];
     this.#at = at;
-    this.#lost = rule.kind === "GRPCRoute" ? 503 : 500;
+    this.#noBackendStatus = rule.kind === "GRPCRoute" ? 503 : 500;
     this.headers = headersOf(this.#filters);
     const find = (ref: Parameters<Backends["find"]>[1], field: string): number | undefined =>
       backends.find(rule, ref, `${path}.${field}`, at);
     this.#forward = this.#url("requestRedirect")
-      ? nowhere(this.#lost)
+      ? noBackend(this.#noBackendStatus)
       : this.#forwardTo(spec, find);
   }
 
@@ -117,7 +122,7 @@ class RuleCompiler {
     find: (ref: Parameters<Backends["find"]>[1], field: string) => number | undefined,
   ): HttpRoute["action"] {
     const { destinations, fault } = this.#destinations(spec, find);
-    if (destinations.length === 0) return nowhere(this.#lost);
+    if (destinations.length === 0) return noBackend(this.#noBackendStatus);
     const { request, backendRequest } = spec.timeouts ?? {};
     const cors = this.#one("cors");
     const mirrors = this.#filters.flatMap(({ requestMirror }, i) =>
@@ -154,7 +159,7 @@ class RuleCompiler {
     const sum = (all: readonly Destination[]) => all.reduce((total, one) => total + one.weight, 0);
     const lost = 1 - sum(destinations) / sum(found);
     const fault: Fault | undefined =
-      lost > 0 ? { abort: { status: this.#lost, percent: lost * 100 } } : undefined;
+      lost > 0 ? { abort: { status: this.#noBackendStatus, percent: lost * 100 } } : undefined;
     return { destinations, fault };
   }
 }
@@ -182,7 +187,7 @@ const everythingTo = (cluster: number): Destination => ({
   weight: 100,
   headers: NO_HEADERS,
 });
-const nowhere = (status: number): HttpRoute["action"] => ({
+const noBackend = (status: number): HttpRoute["action"] => ({
   is: "direct",
   status,
   body: "no backend of this route can take requests",
@@ -218,7 +223,7 @@ function editOf({ set = [], add = [], remove = [] }: NonNullable<Modifier> = {})
 
 function redirectOf(
   { scheme, hostname, path, port, statusCode = 302 }: RedirectFilterSpec,
-  { behind }: SegmentMatch,
+  { separator }: SegmentMatch,
   called: number,
 ): RedirectAction {
   const replaced = path?.replacePrefixMatch;
@@ -229,33 +234,33 @@ function redirectOf(
     scheme,
     port: port ?? (scheme === undefined ? called : "from_protocol_default"),
     ...(path?.replaceFullPath === undefined ? {} : { uri: path.replaceFullPath }),
-    ...(replaced === undefined ? {} : { prefixRewrite: prefixFor(replaced, behind) }),
+    ...(replaced === undefined ? {} : { prefixRewrite: prefixFor(replaced, separator) }),
   };
 }
 
-const rewriteOf = (path: PathModifierSpec, { behind }: SegmentMatch): Rewrite => {
+const rewriteOf = (path: PathModifierSpec, { separator }: SegmentMatch): Rewrite => {
   const { replaceFullPath: full, replacePrefixMatch: prefix = "" } = path;
   // A plain uri would replace the prefix alone.
   return full === undefined
-    ? { uri: prefixFor(prefix, behind) }
+    ? { uri: prefixFor(prefix, separator) }
     : { uriRegex: { match: "^.*$", rewrite: full.replaceAll("\\", "\\\\") } };
 };
 
 /** What stands for the prefix that was matched, and for the slash behind it. */
-const prefixFor = (written: string, behind: SegmentMatch["behind"]): string =>
-  `${bare(written)}${behind ?? ""}` || "/";
+const prefixFor = (written: string, separator: SegmentMatch["separator"]): string =>
+  `${withoutTrailingSlash(written)}${separator ?? ""}` || "/";
 
 function mirrorOf(
   { percent = 100, fraction }: MirrorFilterSpec,
   cluster: number | undefined,
-): Mirror[] {
+): MirrorPolicy[] {
   const share = fraction && (fraction.numerator / (fraction.denominator ?? 100)) * 100;
   const copied = share ?? percent;
   return copied === 0 || cluster === undefined ? [] : [{ cluster, percent: copied }];
 }
 
 function corsOf(spec: CorsFilterSpec): CorsPolicy {
-  const text = (words: readonly string[] | undefined): string => (words ?? []).join(",");
+  const text = (values: readonly string[] | undefined): string => (values ?? []).join(",");
   return {
     origins: (spec.allowOrigins ?? []).map(originMatch),
     methods: text(spec.allowMethods),

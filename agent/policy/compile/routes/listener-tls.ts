@@ -26,23 +26,23 @@ export function serverOf(
     refs.flatMap((ref, i) =>
       isCertificateAllowed(by, ref, `${path}[${i}].namespace`, grants, problems) ? ref.name : [],
     );
-  const place = `spec.listeners[${at}].tls`;
-  const credentialNames = allowed(tls.certificateRefs ?? [], `${place}.certificateRefs`);
+  const tlsPath = `spec.listeners[${at}].tls`;
+  const credentialNames = allowed(tls.certificateRefs ?? [], `${tlsPath}.certificateRefs`);
   if (credentialNames.length === 0) return undefined;
-  const { validation, path, by } = validationOf(listener, place);
-  const authorities =
+  const { validation, path, by } = validationOf(listener, tlsPath);
+  const caNames =
     validation === undefined
       ? credentialNames.slice(0, 1)
       : allowed(validation.caCertificateRefs, `${path}.caCertificateRefs`, by);
-  if (authorities.length === 0) return undefined;
-  const asks =
+  if (caNames.length === 0) return undefined;
+  const clientAuth =
     wanted === undefined || wanted === "SIMPLE" ? MODES[modeOf(validation)] : { mode: wanted };
   return {
     ...server,
     tls: {
       credentialNames,
-      ...asks,
-      ...(asks.mode === "SIMPLE" ? {} : { caCertCredentialNames: authorities }),
+      ...clientAuth,
+      ...(clientAuth.mode === "SIMPLE" ? {} : { caCertCredentialNames: caNames }),
       ...(suites === undefined ? {} : { cipherSuites: suitesIn(suites) }),
     },
   };
@@ -65,10 +65,10 @@ interface Validation {
 }
 
 /** What the listener asks of its clients' certificates: its own word, its port's, or the Gateway's. */
-function validationOf({ gateway, owner, spec }: Listener, place: string): Validation {
+function validationOf({ gateway, owner, spec }: Listener, tlsPath: string): Validation {
   const { frontendValidation } = spec.tls ?? {};
   if (frontendValidation !== undefined)
-    return { validation: frontendValidation, path: `${place}.frontendValidation`, by: owner };
+    return { validation: frontendValidation, path: `${tlsPath}.frontendValidation`, by: owner };
   const { frontend } = gateway.spec.tls ?? {};
   const path = "spec.tls.frontend";
   const by = { ...gateway, kind: "Gateway" } as const;

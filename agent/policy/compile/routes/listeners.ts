@@ -4,7 +4,7 @@ import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
 import type { LocalWorkload } from "../../local-workload.ts";
 import { meshHost } from "../../match/hosts.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { WholeGateway } from "../inputs/listener-sets.ts";
 import { selectsNamespace } from "../inputs/namespace-selector.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
@@ -36,9 +36,9 @@ export function listenersOf(gateway: Rule<WholeGateway>, problems?: ProblemList)
   ].flatMap((own) => distinct(own, problems));
   const first = new Map<string, Listener>();
   return all.filter((one) => {
-    const place = `${one.spec.port} ${one.spec.protocol} ${one.host}`;
-    const known = first.get(place) ?? one;
-    first.set(place, known);
+    const key = `${one.spec.port} ${one.spec.protocol} ${one.host}`;
+    const known = first.get(key) ?? one;
+    first.set(key, known);
     if (known !== one)
       problems?.warn(
         one.owner.title,
@@ -144,7 +144,7 @@ export function serves(
   return (
     (name === undefined || (name === gateway.name && namespace === gateway.namespace)) &&
     className === gatewayClassName &&
-    labelsHold(infrastructure?.labels ?? {}, labels)
+    labelsMatch(infrastructure?.labels ?? {}, labels)
   );
 }
 
@@ -157,7 +157,7 @@ const KINDS_OF: Readonly<Record<Listener["spec"]["protocol"], readonly RouteKind
   UDP: ["UDPRoute"],
 };
 
-export function takesKind({ spec }: Listener, kind: RouteKind): boolean {
+export function acceptsKind({ spec }: Listener, kind: RouteKind): boolean {
   const { kinds = [] } = spec.allowedRoutes ?? {};
   const suiting = spec.tls?.mode === "Passthrough" ? ["TLSRoute"] : KINDS_OF[spec.protocol];
   const isNamed = kinds.some(
@@ -166,5 +166,5 @@ export function takesKind({ spec }: Listener, kind: RouteKind): boolean {
   return suiting.includes(kind) && (kinds.length === 0 || isNamed);
 }
 
-export const takesNamespace = ({ owner, spec }: Listener, namespace: string): boolean =>
+export const acceptsNamespace = ({ owner, spec }: Listener, namespace: string): boolean =>
   selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, owner.namespace, namespace);

@@ -1,20 +1,20 @@
 // Rollouts, as routes carry them out: whatever a route sends to the old version, or to its service as a whole, is divided between both. A
 // route's own weights between the two do not count meanwhile; what it sends to the new version alone stays (testers, by header).
 import type { RolloutSpec } from "../../../api/ironmesh/rollout.ts";
-import type { HostBook } from "../../match/hosts.ts";
+import type { HostResolver } from "../../match/hosts.ts";
 import { ROLLOUT_COUNTERS } from "../../rollout-counters.ts";
 import type { Destination, HttpRoute, Rollout } from "../../routing.ts";
 import { SLOTS_PER_BLOCK, type SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Clusters } from "../services/clusters.ts";
 import type { ServiceSource } from "../services/services.ts";
-import type { Caller } from "./backends.ts";
+import type { BackendClient } from "./backends.ts";
 
 const BLOCKS = Math.ceil(ROLLOUT_COUNTERS / SLOTS_PER_BLOCK);
 
 interface Deps {
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly clusters: Clusters;
   readonly slots: SlotDraft;
   readonly problems: ProblemList;
@@ -84,8 +84,10 @@ export class Rollouts {
   ): number | undefined {
     const sinceMs = status?.sinceMs ?? 0;
     const key = `rollout|${namespace}/${name}|${sinceMs}`;
-    const taken = Array.from({ length: BLOCKS }, (_, i) => this.#deps.slots.take(`${key}|${i}`));
-    const blocks = taken.filter((one) => one !== undefined);
+    const allocated = Array.from({ length: BLOCKS }, (_, i) =>
+      this.#deps.slots.take(`${key}|${i}`),
+    );
+    const blocks = allocated.filter((one) => one !== undefined);
     if (blocks.length < BLOCKS) {
       this.#deps.problems.warn(title, "", "finds no shared counter left on this agent");
       return undefined;
@@ -103,28 +105,28 @@ export class Rollouts {
     return this.running.length - 1;
   }
 
-  shareRoutes(routes: readonly HttpRoute[], caller: Caller): readonly HttpRoute[] {
+  splitRoutes(routes: readonly HttpRoute[], caller: BackendClient): readonly HttpRoute[] {
     if (this.#shifts.length === 0) return routes;
     return routes.map((route) => {
       const { action } = route;
       if (action.is !== "forward") return route;
-      const destinations = this.#share(action.destinations, caller);
+      const destinations = this.#split(action.destinations, caller);
       return { ...route, action: { ...action, destinations } };
     });
   }
 
   /** As many as before: how a route's headers are edited depends on that. */
-  #share(destinations: readonly Destination[], caller: Caller): readonly Destination[] {
+  #split(destinations: readonly Destination[], caller: BackendClient): readonly Destination[] {
     return this.#shifts.reduce<readonly Destination[]>(
-      (shared, shift) => this.#shareOne(shared, shift, caller),
+      (shared, shift) => this.#splitOne(shared, shift, caller),
       destinations,
     );
   }
 
-  #shareOne(
+  #splitOne(
     destinations: readonly Destination[],
     shift: Shift,
-    caller: Caller,
+    caller: BackendClient,
   ): readonly Destination[] {
     const { clusters } = this.#deps.clusters;
     const { from, to } = shift;
@@ -174,7 +176,7 @@ export class Rollouts {
     return endpoints.length > 0 || isOriginalDst === true;
   };
 
-  #cluster({ service, subset }: Version, called: number, caller: Caller) {
+  #cluster({ service, subset }: Version, called: number, caller: BackendClient) {
     const { services, clusters } = this.#deps;
     const ports = (services[service]?.ports ?? []).filter(({ protocol }) => isHttp(protocol));
     const port = ports.length === 1 ? (ports[0]?.port ?? called) : called;

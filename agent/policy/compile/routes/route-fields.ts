@@ -5,8 +5,8 @@ import type { HttpRouteSpec } from "../../../api/networking/virtual-service.ts";
 import { GRPC_STATUSES } from "../../../api/schema/grpc-status.ts";
 import type { HeaderOperationsSpec } from "../../../api/schema/http-fields.ts";
 import {
-  ANYTHING,
-  isHostName,
+  isHostHeader,
+  MATCH_ANY,
   RETRY_NEVER,
   routeClaimOf,
 } from "../../../api/schema/policy-values.ts";
@@ -52,7 +52,7 @@ export function compileMatch(spec: HttpMatchSpec): HttpMatch {
 function compileString(spec: StringMatchSpec): StringMatch {
   if (spec.exact !== undefined) return { is: "exact", value: spec.exact };
   if (spec.prefix !== undefined) return { is: "prefix", value: spec.prefix };
-  if (spec.regex !== undefined && spec.regex !== ANYTHING)
+  if (spec.regex !== undefined && spec.regex !== MATCH_ANY)
     return { is: "regex", value: spec.regex };
   return { is: "present" };
 }
@@ -96,7 +96,7 @@ export function compileHeaders(spec: HeaderOperationsSpec | undefined): HeaderOp
 /** What the request's edits make of its host. */
 export function authorityIn(spec: HeaderOperationsSpec | undefined): string | undefined {
   const { set = {}, add = {} } = spec?.request ?? {};
-  return [...Object.entries(set), ...Object.entries(add)].find(([name]) => isHostName(name))?.[1];
+  return [...Object.entries(set), ...Object.entries(add)].find(([name]) => isHostHeader(name))?.[1];
 }
 
 function compileEdit(spec: HeaderOperationsSpec["request"]): HeaderEdit {
@@ -104,7 +104,7 @@ function compileEdit(spec: HeaderOperationsSpec["request"]): HeaderEdit {
   // Envoy passes over a field without a value: it neither replaces nor adds anything.
   const lower = (fields: { readonly [name: string]: string } | undefined): [string, string][] =>
     Object.entries(fields ?? {}).flatMap(([name, value]) =>
-      value === "" || isHostName(name) ? [] : [[name.toLowerCase(), value]],
+      value === "" || isHostHeader(name) ? [] : [[name.toLowerCase(), value]],
     );
   const [set, add] = [lower(spec.set), lower(spec.add)];
   return {
@@ -120,11 +120,11 @@ export function compileRetry(spec: HttpRouteSpec["retries"]): RetryPolicy | unde
   if (spec === undefined) return DEFAULT_RETRY;
   const { attempts = 0 } = spec;
   if (attempts === 0) return undefined;
-  const words = (spec.retryOn ?? "").split(",").map((word) => word.trim());
-  const named = words.filter(
+  const values = (spec.retryOn ?? "").split(",").map((word) => word.trim());
+  const named = values.filter(
     (word) => word !== "" && !isStatus(word) && !RETRY_NEVER.includes(word),
   ) as RetryCondition[];
-  const statusCodes = words.filter(isStatus).map(Number);
+  const statusCodes = values.filter(isStatus).map(Number);
   if (statusCodes.length > 0 && !named.includes("retriable-status-codes"))
     named.push("retriable-status-codes");
   return {
@@ -134,7 +134,7 @@ export function compileRetry(spec: HttpRouteSpec["retries"]): RetryPolicy | unde
     statusCodes,
     backoffBaseMs: milliseconds(spec.backoff, DEFAULT_RETRY.backoffBaseMs),
     ...(spec.retryIgnorePreviousHosts === false ? { mayRepeat: true } : {}),
-    ...(spec.retryRemoteLocalities === true ? { leavesPlaces: true } : {}),
+    ...(spec.retryRemoteLocalities === true ? { retriesRemoteLocalities: true } : {}),
   };
 }
 
@@ -170,7 +170,7 @@ type Abort = NonNullable<Fault["abort"]>;
 export function compileCors(spec: CorsPolicySpec | undefined): CorsPolicy | undefined {
   if (spec === undefined) return undefined;
   const { allowOrigins, allowOrigin = [], maxAge } = spec;
-  const text = (words: readonly string[] | undefined): string => (words ?? []).join(",");
+  const text = (values: readonly string[] | undefined): string => (values ?? []).join(",");
   return {
     origins: (allowOrigins ?? allowOrigin.map((exact) => ({ exact }))).map(compileString),
     methods: text(spec.allowMethods),

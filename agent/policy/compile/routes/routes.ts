@@ -10,14 +10,14 @@ import type {
 } from "../../../api/networking/virtual-service.ts";
 import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "../../default-route.ts";
 import { isExportedTo } from "../../match/exported.ts";
-import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type {
   Destination,
   HttpMatch,
   HttpRoute,
-  Mirror,
+  MirrorPolicy,
   TcpMatch,
   TcpRoute,
 } from "../../routing.ts";
@@ -47,7 +47,7 @@ type VirtualService = Rule<WholeVirtualService>;
 
 interface RoutesDeps {
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly clusters: Clusters;
   readonly rollouts: Rollouts;
   readonly problems: ProblemList;
@@ -56,14 +56,14 @@ interface RoutesDeps {
 }
 
 /** For whom a port's routes are made. */
-interface Asked {
+interface RouteContext {
   readonly port: Pick<PortSource, "port">;
   readonly clientNamespace: string;
   /** Absent: for callers within the mesh. */
-  readonly gateway?: AskingGateway;
+  readonly gateway?: ServingGateway;
 }
 
-interface AskingGateway {
+interface ServingGateway {
   /** `NAMESPACE/NAME` */
   readonly name: string;
   /** The workload that serves it. */
@@ -72,7 +72,7 @@ interface AskingGateway {
 
 const MESH = "mesh";
 /** Forms of a name in `gateways`: `NAME`, `NAMESPACE/NAME`, or as in older Istios `NAME.NAMESPACE.svc.cluster.local`. */
-export function nameAt(gateway: string, namespace: string): string {
+export function qualifiedGateway(gateway: string, namespace: string): string {
   if (gateway === MESH || gateway.includes("/")) return gateway;
   const [name, of = namespace] = gateway.split(".");
   return `${of}/${name}`;
@@ -81,12 +81,12 @@ export function nameAt(gateway: string, namespace: string): string {
 export const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean =>
   spec.gateways === undefined || spec.gateways.length === 0
     ? gateway === MESH
-    : spec.gateways.some((one) => nameAt(one, namespace) === gateway);
+    : spec.gateways.some((one) => qualifiedGateway(one, namespace) === gateway);
 
-const isSeen = ({ spec, namespace }: VirtualService, client: string): boolean =>
+const isVisible = ({ spec, namespace }: VirtualService, client: string): boolean =>
   isExportedTo(client, namespace, spec.exportTo);
 /** Wherever the other is seen, the first is, too. */
-const hides = ({ spec, namespace }: VirtualService, other: VirtualService): boolean =>
+const shadows = ({ spec, namespace }: VirtualService, other: VirtualService): boolean =>
   spec.exportTo === undefined ||
   spec.exportTo.includes("*") ||
   (namespace === other.namespace && `${spec.exportTo}` === `${other.spec.exportTo}`);
@@ -121,7 +121,7 @@ export class Routes {
     // No VirtualService speaks of datagrams (Istio's do not either).
     if (port.protocol === "udp") return { httpRoutes: [], tcpRoutes: [], cluster };
     const rules = this.#rulesFor(source.host, clientNamespace);
-    const asked = { port, clientNamespace };
+    const context = { port, clientNamespace };
     const { connectionRoutes } = this.#deps;
     const connections = connectionRoutes.ofService(service, source, port, clientNamespace);
     const attached = () =>
@@ -129,24 +129,24 @@ export class Routes {
     const httpRoutes =
       port.protocol === "tcp"
         ? []
-        : (this.#httpRoutes(rules, asked) ?? attached() ?? [defaultHttpRoute(cluster)]);
+        : (this.#httpRoutes(rules, context) ?? attached() ?? [defaultHttpRoute(cluster)]);
     return {
-      httpRoutes: this.#deps.rollouts.shareRoutes(httpRoutes, { clientNamespace }),
-      tcpRoutes: this.#tcpRoutes(rules, asked, cluster, connections.tcp),
-      ...(port.isTls === true ? this.#tlsRoutes(rules, asked, connections.tls) : {}),
+      httpRoutes: this.#deps.rollouts.splitRoutes(httpRoutes, { clientNamespace }),
+      tcpRoutes: this.#tcpRoutes(rules, context, cluster, connections.tcp),
+      ...(port.isTls === true ? this.#tlsRoutes(rules, context, connections.tls) : {}),
       cluster,
     };
   }
 
   /** Of one VirtualService, at a gateway. */
-  httpAt(rule: VirtualService, asked: Asked): HttpRoute[] {
-    return this.#httpRoutesOf(rule, asked);
+  httpAt(rule: VirtualService, context: RouteContext): HttpRoute[] {
+    return this.#httpRoutesOf(rule, context);
   }
-  tcpAt(rule: VirtualService, asked: Asked): TcpRoute[] {
-    return this.#tcpRoutesOf(rule, asked);
+  tcpAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
+    return this.#tcpRoutesOf(rule, context);
   }
-  tlsAt(rule: VirtualService, asked: Asked): TcpRoute[] {
-    return this.#tlsRoutesOf(rule, asked);
+  tlsAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
+    return this.#tlsRoutesOf(rule, context);
   }
 
   #add(rule: VirtualService, at: number): void {
@@ -158,9 +158,9 @@ export class Routes {
       else known.rules.push(rule);
       return;
     }
-    this.#tellIfIdle(rule, host, `spec.hosts[${at}]`);
+    this.#warnIfUnused(rule, host, `spec.hosts[${at}]`);
     const known = this.#exact.get(host);
-    const first = known?.find((one) => one.spec.http !== undefined && hides(one, rule));
+    const first = known?.find((one) => one.spec.http !== undefined && shadows(one, rule));
     if (first !== undefined && first !== rule && rule.spec.http !== undefined)
       problems.warn(
         rule.title,
@@ -172,11 +172,11 @@ export class Routes {
   }
 
   /** A rule that touches no traffic at all is most likely a mistake. */
-  #tellIfIdle({ title, namespace, spec }: VirtualService, host: string, path: string): void {
+  #warnIfUnused({ title, namespace, spec }: VirtualService, host: string, path: string): void {
     const { hosts, services, problems } = this.#deps;
     const found = hosts.find(host, namespace);
     if (found === undefined) {
-      const wider = services.find((one) => wildcardHolds(one.host, host));
+      const wider = services.find((one) => wildcardMatches(one.host, host));
       const reason =
         wider === undefined
           ? "and there is no such service: nobody can call it"
@@ -206,39 +206,39 @@ export class Routes {
 
   /** Of those that the clients see: the rules for the most specific host. */
   #rulesFor(host: string, client: string): readonly VirtualService[] {
-    const seen = (rules: readonly VirtualService[] = []): readonly VirtualService[] =>
-      rules.every((rule) => isSeen(rule, client))
+    const visible = (rules: readonly VirtualService[] = []): readonly VirtualService[] =>
+      rules.every((rule) => isVisible(rule, client))
         ? rules
-        : rules.filter((rule) => isSeen(rule, client));
-    const exact = seen(this.#exact.get(host));
+        : rules.filter((rule) => isVisible(rule, client));
+    const exact = visible(this.#exact.get(host));
     if (exact.length > 0) return exact;
     for (const { pattern, rules } of this.#wildcards)
-      if (wildcardHolds(pattern, host) && seen(rules).length > 0) return seen(rules);
+      if (wildcardMatches(pattern, host) && visible(rules).length > 0) return visible(rules);
     return [];
   }
 
   /** Whether `exportTo` makes a difference between clients of the two namespaces. */
   differFor(client: string, other: string, host?: string): boolean {
     if (host === undefined)
-      return this.#rules.some((rule) => isSeen(rule, client) !== isSeen(rule, other));
+      return this.#rules.some((rule) => isVisible(rule, client) !== isVisible(rule, other));
     const [own, others] = [this.#rulesFor(host, client), this.#rulesFor(host, other)];
     return own.length !== others.length || own.some((rule, i) => rule !== others[i]);
   }
 
   /** One VirtualService per host and port: the first that has http rules for it. */
-  #httpRoutes(rules: readonly VirtualService[], asked: Asked): HttpRoute[] | undefined {
+  #httpRoutes(rules: readonly VirtualService[], context: RouteContext): HttpRoute[] | undefined {
     for (const rule of rules) {
-      const routes = this.#httpRoutesOf(rule, asked);
+      const routes = this.#httpRoutesOf(rule, context);
       if (routes.length > 0) return routes;
     }
     return undefined;
   }
 
-  #httpRoutesOf(rule: VirtualService, asked: Asked): HttpRoute[] {
+  #httpRoutesOf(rule: VirtualService, context: RouteContext): HttpRoute[] {
     const routes = (rule.spec.http ?? []).flatMap((spec, i) => {
-      const matches = httpMatchesAt(spec, rule, asked);
+      const matches = httpMatchesAt(spec, rule, context);
       if (matches.length === 0) return [];
-      const action = this.#action(rule, spec, `spec.http[${i}]`, asked);
+      const action = this.#action(rule, spec, `spec.http[${i}]`, context);
       const headers = compileHeaders(spec.headers);
       const title = `${rule.namespace}/${rule.name}:${spec.name || i}`;
       return matches.map(({ match, name, statPrefix }) => ({
@@ -256,15 +256,15 @@ export class Routes {
     rule: VirtualService,
     spec: HttpRouteSpec,
     path: string,
-    asked: Asked,
+    context: RouteContext,
   ): HttpRoute["action"] {
     const cors = spec.corsPolicy === undefined ? {} : { cors: compileCors(spec.corsPolicy) };
     if (spec.redirect !== undefined)
-      return { ...compileRedirect(spec.redirect, asked.port.port), ...cors };
+      return { ...compileRedirect(spec.redirect, context.port.port), ...cors };
     if (spec.directResponse !== undefined)
       return { ...compileDirectResponse(spec.directResponse), ...cors };
     for (const kind of ["delay", "abort"] as const)
-      if (isForNobody(spec.fault?.[kind]))
+      if (hasNoPercentage(spec.fault?.[kind]))
         this.#deps.problems.warn(
           rule.title,
           `${path}.fault.${kind}`,
@@ -272,12 +272,12 @@ export class Routes {
         );
     return {
       is: "forward",
-      destinations: this.#destinations(rule, spec.route ?? [], `${path}.route`, asked),
+      destinations: this.#destinations(rule, spec.route ?? [], `${path}.route`, context),
       timeoutMs: milliseconds(spec.timeout, undefined),
       retry: compileRetry(spec.retries),
       rewrite: compileRewrite(spec),
       fault: compileFault(spec.fault),
-      ...this.#mirrors(rule, spec, path, asked),
+      ...this.#mirrors(rule, spec, path, context),
       ...cors,
     };
   }
@@ -287,8 +287,8 @@ export class Routes {
     rule: VirtualService,
     spec: HttpRouteSpec,
     path: string,
-    asked: Asked,
-  ): { readonly mirrors?: Mirror[] } {
+    context: RouteContext,
+  ): { readonly mirrors?: MirrorPolicy[] } {
     const { mirror, mirrors: others = [], mirrorPercentage } = spec;
     const older = spec.mirrorPercent ?? spec.mirror_percent;
     const percent = mirrorPercentage === undefined ? older : (mirrorPercentage.value ?? 0);
@@ -303,7 +303,7 @@ export class Routes {
     if (all.length === 0) return {};
     return {
       mirrors: all.map((one) => ({
-        cluster: this.#cluster(rule, one.to, `${path}.${one.at}`, asked),
+        cluster: this.#cluster(rule, one.to, `${path}.${one.at}`, context),
         percent: one.percent ?? 100,
       })),
     };
@@ -312,20 +312,20 @@ export class Routes {
   /** The rules of all VirtualServices for the host in turn; what none matches goes to the service itself, as in Istio. */
   #tcpRoutes(
     rules: readonly VirtualService[],
-    asked: Asked,
+    context: RouteContext,
     cluster: number,
     attached: readonly TcpRoute[],
   ): TcpRoute[] {
-    const routes = rules.flatMap((rule) => this.#tcpRoutesOf(rule, asked));
+    const routes = rules.flatMap((rule) => this.#tcpRoutesOf(rule, context));
     return reachable([...routes, ...attached, defaultTcpRoute(cluster)]);
   }
 
-  #tcpRoutesOf(rule: VirtualService, asked: Asked): TcpRoute[] {
+  #tcpRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
     return (rule.spec.tcp ?? []).flatMap((spec, i) => {
-      const matches = tcpMatchesAt(spec, rule, asked);
+      const matches = tcpMatchesAt(spec, rule, context);
       if (matches.length === 0) return [];
       const name = `${rule.namespace}/${rule.name}:${i}`;
-      const destinations = this.#destinations(rule, spec.route, `spec.tcp[${i}].route`, asked);
+      const destinations = this.#destinations(rule, spec.route, `spec.tcp[${i}].route`, context);
       return matches.map((match) => ({
         name,
         matches: Object.keys(match).length === 0 ? [] : [match],
@@ -337,20 +337,20 @@ export class Routes {
   /** Absent where no VirtualService has any. Nothing is added to them: what they do not name is refused, as in Istio. */
   #tlsRoutes(
     rules: readonly VirtualService[],
-    asked: Asked,
+    context: RouteContext,
     attached: readonly TcpRoute[],
   ): Pick<PortView, "tlsRoutes"> {
-    const routes = [...rules.flatMap((rule) => this.#tlsRoutesOf(rule, asked)), ...attached];
+    const routes = [...rules.flatMap((rule) => this.#tlsRoutesOf(rule, context)), ...attached];
     return routes.length === 0 ? {} : { tlsRoutes: routes };
   }
 
-  #tlsRoutesOf(rule: VirtualService, asked: Asked): TcpRoute[] {
+  #tlsRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
     return (rule.spec.tls ?? []).flatMap((spec, i) => {
-      this.#tellStrangeNames(rule, spec, `spec.tls[${i}]`);
-      const matches = spec.match.filter((match) => isFor(match, rule, asked));
+      this.#checkSniHosts(rule, spec, `spec.tls[${i}]`);
+      const matches = spec.match.filter((match) => isFor(match, rule, context));
       if (matches.length === 0) return [];
       const name = `${rule.namespace}/${rule.name}:${i}`;
-      const destinations = this.#destinations(rule, spec.route, `spec.tls[${i}].route`, asked);
+      const destinations = this.#destinations(rule, spec.route, `spec.tls[${i}].route`, context);
       return matches.map((match) => ({
         name,
         matches: [{ serverNames: match.sniHosts.map(lowerCase), ...connectionMatch(match) }],
@@ -360,7 +360,7 @@ export class Routes {
   }
 
   /** Istio's rule too: a VirtualService speaks for its own hosts only. Any name of theirs will do. */
-  #tellStrangeNames(
+  #checkSniHosts(
     { title, namespace, spec }: VirtualService,
     { match }: TlsRouteSpec,
     path: string,
@@ -370,7 +370,7 @@ export class Routes {
     match.forEach(({ sniHosts }, i) => {
       sniHosts.forEach((written, j) => {
         const name = hosts.resolve(written, namespace);
-        if (own.includes(name) || own.some((host) => wildcardHolds(host, name))) return;
+        if (own.includes(name) || own.some((host) => wildcardMatches(host, name))) return;
         const at = `${path}.match[${i}].sniHosts[${j}]`;
         problems.error(title, at, `is ${written}, which is within none of this resource's hosts`);
       });
@@ -381,10 +381,10 @@ export class Routes {
     rule: VirtualService,
     specs: readonly DestinationOf[],
     path: string,
-    asked: Asked,
+    context: RouteContext,
   ): Destination[] {
     return specs.map((spec, i) => ({
-      cluster: this.#cluster(rule, spec.destination, `${path}[${i}].destination`, asked),
+      cluster: this.#cluster(rule, spec.destination, `${path}[${i}].destination`, context),
       weight: specs.length === 1 ? 100 : (spec.weight ?? 0),
       headers: spec.headers === undefined ? NO_HEADERS : compileHeaders(spec.headers),
       ...(authorityIn(spec.headers) === undefined ? {} : { authority: authorityIn(spec.headers) }),
@@ -396,7 +396,7 @@ export class Routes {
     { title, namespace }: VirtualService,
     { host, subset, port }: DestinationSpec,
     path: string,
-    { port: called, clientNamespace }: Asked,
+    { port: called, clientNamespace }: RouteContext,
   ): number | undefined {
     const { hosts, services, clusters, problems } = this.#deps;
     const service = hosts.find(host, namespace);
@@ -413,12 +413,17 @@ export class Routes {
     if (found !== undefined) return found;
     if (!ports.some((p) => p.port === number))
       problems.warn(title, `${path}.port`, `is ${number}, which the service does not have`);
-    else problems.warn(title, `${path}.subset`, `is ${subset}, ${clusters.whyWithout(wanted)}`);
+    else
+      problems.warn(
+        title,
+        `${path}.subset`,
+        `is ${subset}, ${clusters.missingSubsetReason(wanted)}`,
+      );
     return undefined;
   }
 }
 
-const isForNobody = (
+const hasNoPercentage = (
   fault: { readonly percentage?: unknown; readonly percent?: number | undefined } | undefined,
 ): boolean => fault !== undefined && fault.percentage === undefined && fault.percent === undefined;
 
@@ -428,27 +433,31 @@ type DestinationOf = {
   readonly headers?: NonNullable<HttpRouteSpec["route"]>[number]["headers"];
 };
 
-type ForSome = Pick<HttpMatchSpec, "port" | "gateways" | "sourceLabels" | "sourceNamespace">;
-function isFor(match: ForSome, { namespace }: VirtualService, { port, gateway }: Asked): boolean {
+type MatchScope = Pick<HttpMatchSpec, "port" | "gateways" | "sourceLabels" | "sourceNamespace">;
+function isFor(
+  match: MatchScope,
+  { namespace }: VirtualService,
+  { port, gateway }: RouteContext,
+): boolean {
   if (match.port !== undefined && match.port !== port.port) return false;
   const { gateways = [] } = match;
   if (gateways.length > 0)
-    return gateways.some((one) => nameAt(one, namespace) === (gateway?.name ?? MESH));
+    return gateways.some((one) => qualifiedGateway(one, namespace) === (gateway?.name ?? MESH));
   if (gateway === undefined) return true;
   const { client } = gateway;
   const isWithin = !match.sourceNamespace || match.sourceNamespace === client.namespace;
-  return isWithin && labelsHold(match.sourceLabels ?? {}, client.labels);
+  return isWithin && labelsMatch(match.sourceLabels ?? {}, client.labels);
 }
 
 /** Each match is a route of its own (Istio's way too): a prefix rewrite needs to know which prefix it was. */
 function httpMatchesAt(
   { match }: HttpRouteSpec,
   rule: VirtualService,
-  asked: Asked,
+  context: RouteContext,
 ): (Pick<HttpMatchSpec, "name" | "statPrefix"> & { readonly match: HttpMatch })[] {
   if (match === undefined || match.length === 0) return [{ match: {} }];
   return match
-    .filter((spec) => isFor(spec, rule, asked))
+    .filter((spec) => isFor(spec, rule, context))
     .map((spec) => ({ ...spec, match: compileMatch(withoutSource(spec)) }));
 }
 
@@ -458,9 +467,13 @@ const withoutSource = (spec: HttpMatchSpec): HttpMatchSpec =>
     ? spec
     : { ...spec, sourceLabels: undefined, sourceNamespace: undefined };
 
-function tcpMatchesAt({ match }: TcpRouteSpec, rule: VirtualService, asked: Asked): TcpMatch[] {
+function tcpMatchesAt(
+  { match }: TcpRouteSpec,
+  rule: VirtualService,
+  context: RouteContext,
+): TcpMatch[] {
   if (match === undefined || match.length === 0) return [{}];
-  return match.filter((spec) => isFor(spec, rule, asked)).map(connectionMatch);
+  return match.filter((spec) => isFor(spec, rule, context)).map(connectionMatch);
 }
 
 const connectionMatch = ({

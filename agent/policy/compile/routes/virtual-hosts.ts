@@ -28,7 +28,7 @@ export class HostDrafts {
     const draft = this.#of(name);
     if (draft.from.includes(rule)) return;
     draft.from.push(rule);
-    const last = routes.findIndex(takesAll);
+    const last = routes.findIndex(isCatchAll);
     draft.routes.push(...(last < 0 ? routes : routes.slice(0, last + 1)));
   }
 
@@ -48,11 +48,11 @@ export class HostDrafts {
 
 /** Rules of several VirtualServices for one host are one list, in which a route that takes everything hides no other, as in Istio. */
 const catchAllLast = (routes: readonly HttpRoute[]): HttpRoute[] =>
-  reachable([...routes.filter((route) => !takesAll(route)), ...routes.filter(takesAll)]);
+  reachable([...routes.filter((route) => !isCatchAll(route)), ...routes.filter(isCatchAll)]);
 
 /** Without any match, or by one of the two that people write for it: `prefix: /` and `regex: .*`. Whether the gateway is the source that a match
  *  asks for is settled before. */
-function takesAll({ matches: [match] }: HttpRoute): boolean {
+function isCatchAll({ matches: [match] }: HttpRoute): boolean {
   if (match === undefined) return true;
   const {
     uri,
@@ -61,7 +61,7 @@ function takesAll({ matches: [match] }: HttpRoute): boolean {
     sourceNamespace: _namespace,
     ...others
   } = match;
-  if (Object.values(others).some((asked) => !Array.isArray(asked) || asked.length > 0))
+  if (Object.values(others).some((condition) => !Array.isArray(condition) || condition.length > 0))
     return false;
   if (uri === undefined) return true;
   return uri.is === "prefix" ? uri.value === "/" : uri.is === "regex" && uri.value === ".*";

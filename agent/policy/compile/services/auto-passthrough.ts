@@ -9,17 +9,17 @@ import type { Clusters } from "./clusters.ts";
 import { nameAtGateway } from "./networks.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";
 
-export interface NeighboursDeps {
+export interface AutoPassthroughDeps {
   readonly services: readonly ServiceSource[];
   readonly clusters: Clusters;
   /** The gateway's own. */
   readonly network: string | undefined;
 }
 
-export class Neighbours {
-  readonly #deps: NeighboursDeps;
+export class AutoPassthrough {
+  readonly #deps: AutoPassthroughDeps;
 
-  constructor(deps: NeighboursDeps) {
+  constructor(deps: AutoPassthroughDeps) {
     this.#deps = deps;
   }
 
@@ -42,11 +42,11 @@ export class Neighbours {
     return { serverNames, serves: { is: "tcp", routes } };
   }
 
-  #namesByHost(hosts: readonly string[]): ReadonlyMap<string, Neighbour> {
-    const found = new Map<string, Neighbour>();
+  #namesByHost(hosts: readonly string[]): ReadonlyMap<string, PassthroughHost> {
+    const found = new Map<string, PassthroughHost>();
     const exposed = this.#deps.services.filter((service) => isExposed(hosts, service));
     for (const service of exposed)
-      for (const endpoint of service.endpoints.filter((one) => this.#isNear(one))) {
+      for (const endpoint of service.endpoints.filter((one) => this.#isInOwnNetwork(one))) {
         const { host, address, ports } = endpoint;
         const there = found.get(host) ?? { address, names: new Set() };
         found.set(host, there);
@@ -56,13 +56,13 @@ export class Neighbours {
     return found;
   }
 
-  #isNear({ hasAgent, labels }: EndpointSource): boolean {
+  #isInOwnNetwork({ hasAgent, labels }: EndpointSource): boolean {
     const { network } = this.#deps;
     return hasAgent && network !== undefined && networkOf(labels) === network;
   }
 }
 
-interface Neighbour {
+interface PassthroughHost {
   readonly address: string;
   /** By which its agent is asked for. */
   readonly names: Set<string>;

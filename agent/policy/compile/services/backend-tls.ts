@@ -2,7 +2,7 @@
 import type { BackendTlsPolicySpec } from "../../../api/gateway-api/backend-tls-policy.ts";
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ClientTls } from "../../clusters.ts";
-import type { HostBook } from "../../match/hosts.ts";
+import type { HostResolver } from "../../match/hosts.ts";
 import type { ReferenceGrants } from "../inputs/reference-grants.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -26,7 +26,7 @@ export interface GatewayClient {
 
 interface BackendTlsDeps {
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly problems: ProblemList;
 }
 
@@ -41,7 +41,7 @@ export class BackendTlsPolicies {
   ) {
     this.#deps = deps;
     for (const policy of BackendTLSPolicy) {
-      const held = { title: policy.title, tls: clientTlsOf(policy.spec.validation) };
+      const backendTls = { title: policy.title, tls: clientTlsOf(policy.spec.validation) };
       policy.spec.targetRefs.forEach((ref, i) => {
         const hosts =
           ref.kind === "Service"
@@ -49,7 +49,7 @@ export class BackendTlsPolicies {
             : ServiceEntry.filter(
                 ({ name, namespace }) => name === ref.name && namespace === policy.namespace,
               ).flatMap(({ spec }) => spec.hosts);
-        this.#hold(policy, held, hosts, ref.sectionName, `spec.targetRefs[${i}]`);
+        this.#register(policy, backendTls, hosts, ref.sectionName, `spec.targetRefs[${i}]`);
       });
     }
   }
@@ -60,9 +60,9 @@ export class BackendTlsPolicies {
     return this.#byTarget.get(`${within} ${name}`) ?? this.#byTarget.get(`${within}`);
   }
 
-  #hold(
+  #register(
     { title, namespace }: Rule<BackendTlsPolicySpec>,
-    held: BackendTls,
+    backendTls: BackendTls,
     names: readonly string[],
     port: string | undefined,
     path: string,
@@ -79,7 +79,7 @@ export class BackendTlsPolicies {
       }
       const target = port === undefined ? `${service}` : `${service} ${port}`;
       const older = this.#byTarget.get(target);
-      if (older === undefined) this.#byTarget.set(target, held);
+      if (older === undefined) this.#byTarget.set(target, backendTls);
       else problems.warn(title, path, `is not used: ${older.title} is older`);
     }
   }
@@ -88,14 +88,14 @@ export class BackendTlsPolicies {
 /** Undefined: it names no authority, as the closed form of a policy that this version knows in part (closed-form.ts). */
 function clientTlsOf(given: Partial<BackendTlsPolicySpec["validation"]>): ClientTls | undefined {
   const { hostname, caCertificateRefs = [], wellKnownCACertificates, subjectAltNames = [] } = given;
-  const authorities = caCertificateRefs.map(({ name }) => name);
-  if (hostname === undefined || (authorities.length === 0 && wellKnownCACertificates === undefined))
+  const caNames = caCertificateRefs.map(({ name }) => name);
+  if (hostname === undefined || (caNames.length === 0 && wellKnownCACertificates === undefined))
     return undefined;
   const names = subjectAltNames.flatMap((one) => one.hostname ?? one.uri ?? []);
   return {
     serverName: hostname.toLowerCase(),
     names: names.length === 0 ? [hostname] : names,
-    ...(authorities.length === 0 ? {} : { caCredential: authorities }),
+    ...(caNames.length === 0 ? {} : { caCredential: caNames }),
   };
 }
 

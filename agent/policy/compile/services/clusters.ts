@@ -3,7 +3,7 @@
 import { MESH_PORT } from "../../../api/schema/constants.ts";
 import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
 import { writeServerName } from "../../../api/session/mesh-wire.ts";
-import { readPlace } from "../../../base/net/listen-address.ts";
+import { parseListenAddress } from "../../../base/net/listen-address.ts";
 import {
   ADDRESSES_PER_NAME_MAX,
   type Cluster,
@@ -16,13 +16,13 @@ import {
 import { canonicalAddress } from "../../match/address-block.ts";
 import { namespaceOf } from "../../match/exported.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
 import type { DestinationRules, MergedRule } from "./destination-rules.ts";
-import { TUNNEL_LABEL, takesTunnels, uselessTunnel } from "./hbone-endpoints.ts";
-import { type FarWay, type Networks, nameAtGateway, targetOf } from "./networks.ts";
+import { acceptsHbone, hboneProblem, TUNNEL_LABEL } from "./hbone-endpoints.ts";
+import { type CrossNetworkRoute, type Networks, nameAtGateway, targetOf } from "./networks.ts";
 import type { PeerAuthentications } from "./peer-authentication.ts";
 import {
   type EndpointSource,
@@ -40,7 +40,7 @@ import {
 } from "./traffic-policy.ts";
 
 /** To a host of the same network, whose callers wait for it already. */
-const NEIGHBOUR_TIMEOUT_MS = 1_000;
+const PASSTHROUGH_CONNECT_TIMEOUT_MS = 1_000;
 
 interface ClustersDeps {
   readonly services: readonly ServiceSource[];
@@ -55,7 +55,7 @@ interface ClustersDeps {
   readonly problems: ProblemList;
 }
 
-interface Wanted {
+interface ClusterQuery {
   /** Index into the services. */
   readonly service: number;
   readonly port: number;
@@ -83,28 +83,28 @@ export class Clusters {
   }
 
   /** Index of the cluster; undefined: no such port or subset, or a BackendTLSPolicy lets nobody through. */
-  find(wanted: Wanted): number | undefined {
+  find(query: ClusterQuery): number | undefined {
     const { services, rules, commonNamespace, backendTls } = this.#deps;
-    const common = services[wanted.service];
-    const service = common && sourceFor(common, wanted.clientNamespace);
+    const common = services[query.service];
+    const service = common && sourceFor(common, query.clientNamespace);
     const port = service?.ports.find(
-      (one) => one.port === wanted.port && (one.protocol === "udp") === wanted.isUdp,
+      (one) => one.port === query.port && (one.protocol === "udp") === query.isUdp,
     );
     if (service === undefined || port === undefined) return undefined;
-    const rule = rules.find(wanted.clientNamespace, service);
+    const rule = rules.find(query.clientNamespace, service);
     const isCommon =
       service === common &&
-      (wanted.clientNamespace === commonNamespace || rule === rules.find(commonNamespace, service));
+      (query.clientNamespace === commonNamespace || rule === rules.find(commonNamespace, service));
     if (!isCommon) this.ownViews++;
-    const { gateway: client } = wanted;
-    const held = client && backendTls.find(wanted.service, port);
-    const secured = held && { ...held, client };
+    const { gateway: client } = query;
+    const tlsPolicy = client && backendTls.find(query.service, port);
+    const secured = tlsPolicy && { ...tlsPolicy, client };
     const by = secured === undefined ? "" : labelOfSecured(secured);
-    const own = service === common ? "" : `|${namespaceOf(wanted.clientNamespace)}`;
-    const key = `${wanted.service}|${labelOf(port)}|${wanted.subset ?? ""}|${this.#numberOf(rule)}${own}${by}`;
+    const own = service === common ? "" : `|${namespaceOf(query.clientNamespace)}`;
+    const key = `${query.service}|${labelOf(port)}|${query.subset ?? ""}|${this.#numberOf(rule)}${own}${by}`;
     const known = this.#clusterByKey.get(key);
     if (known !== undefined) return known;
-    const made = this.#make(wanted, service, port, rule, isCommon, secured);
+    const made = this.#make(query, service, port, rule, isCommon, secured);
     if (made === undefined) return undefined;
     this.#clusterByKey.set(key, this.clusters.length);
     this.clusters.push(made);
@@ -112,21 +112,24 @@ export class Clusters {
   }
 
   /** Why find() has no cluster for that subset. */
-  whyWithout({ service, subset = "", clientNamespace }: Wanted): string {
+  missingSubsetReason({ service, subset = "", clientNamespace }: ClusterQuery): string {
     const { services, rules } = this.#deps;
     const found = services[service];
-    return found === undefined ? "" : rules.whyWithout(subset, clientNamespace, found);
+    return found === undefined ? "" : rules.missingSubsetReason(subset, clientNamespace, found);
   }
 
   /** As a port is reached by who does not know its service: without rules, and outside of the mesh wherever its name leads. */
-  findBare(index: number, { port, protocol }: Pick<PortSource, "port" | "protocol">): number {
+  findPassthrough(
+    index: number,
+    { port, protocol }: Pick<PortSource, "port" | "protocol">,
+  ): number {
     const service = this.#deps.services[index] as ServiceSource;
     const label = labelOf({ port, protocol } as PortSource);
     const name = `PassthroughCluster|${service.host}:${label}`;
     const known = this.#clusterByKey.get(name);
     if (known !== undefined) return known;
     const isThere = { port, targetPort: port };
-    const outside: EndpointSource = {
+    const external: EndpointSource = {
       ...{
         address: service.host,
         host: "",
@@ -136,10 +139,10 @@ export class Clusters {
       },
       ...{ serviceAccount: "", weight: 1, hasAgent: false, lookup: "all", ports: [isThere] },
     };
-    const wanted = { service: index, port, isUdp: false, subset: undefined, clientNamespace: "" };
-    const endpoints = service.isExternal ? [outside] : service.endpoints;
+    const query = { service: index, port, isUdp: false, subset: undefined, clientNamespace: "" };
+    const endpoints = service.isExternal ? [external] : service.endpoints;
     const source = { port, name: "", protocol: "tcp" } as const;
-    const made = this.#make(wanted, { ...service, endpoints }, source, undefined, true);
+    const made = this.#make(query, { ...service, endpoints }, source, undefined, true);
     const first = this.#slots(name);
     const slots = {
       connections: first,
@@ -159,7 +162,7 @@ export class Clusters {
     if (known !== undefined) return known;
     const first = this.#slots(name);
     this.endpoints.push({
-      ...{ id: placeOf(address, MESH_PORT), address, port: MESH_PORT, weight: 1, mesh: undefined },
+      ...{ id: hostPort(address, MESH_PORT), address, port: MESH_PORT, weight: 1, mesh: undefined },
       ...{ workload: "", namespace: "", labels: {}, host },
       slots: this.#endpointSlots(name, host),
     });
@@ -169,14 +172,14 @@ export class Clusters {
       endpoints: [this.endpoints.length - 1],
       balancer: "round_robin",
       outlier: undefined,
-      limits: { ...DEFAULT_LIMITS, connectTimeoutMs: NEIGHBOUR_TIMEOUT_MS },
+      limits: { ...DEFAULT_LIMITS, connectTimeoutMs: PASSTHROUGH_CONNECT_TIMEOUT_MS },
       slots: { connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
     });
     return this.clusters.length - 1;
   }
 
   #make(
-    { service: index, subset, clientNamespace }: Wanted,
+    { service: index, subset, clientNamespace }: ClusterQuery,
     service: ServiceSource,
     port: PortSource,
     rule: MergedRule | undefined,
@@ -192,11 +195,11 @@ export class Clusters {
     const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${secured === undefined ? "" : labelOfSecured(secured)}`;
     const first = this.#slots(key);
     const overMs = policy.limits.retryBudget?.overMs;
-    if (service.isOriginalDst) this.#tellUseless(service, rule, policy, subset);
-    this.#tellUnread(service, port, rule, policy);
+    if (service.isOriginalDst) this.#warnIfUnusedWithOriginalDst(service, rule, policy, subset);
+    this.#warnIfHashKeyUnavailable(service, port, rule, policy);
     const { clientTls } = policy;
     const isNowhere = service.isOriginalDst && subset === undefined;
-    const goesOn = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
+    const usesOriginalDst = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
     const endpoints = this.#endpointsOf(service, port, labels, { policy, rule });
     return {
       name,
@@ -204,7 +207,7 @@ export class Clusters {
       port: port.port,
       subset,
       endpoints,
-      ...(goesOn ? { isOriginalDst: true } : {}),
+      ...(usesOriginalDst ? { isOriginalDst: true } : {}),
       balancer: policy.balancer,
       ...policy.options,
       limits: policy.limits,
@@ -240,7 +243,7 @@ export class Clusters {
   }
 
   /** Only requests have headers and parameters. */
-  #tellUnread(
+  #warnIfHashKeyUnavailable(
     { host }: ServiceSource,
     { port, protocol }: PortSource,
     rule: MergedRule | undefined,
@@ -265,7 +268,7 @@ export class Clusters {
     const { outlier } = policy;
     const { host } = service;
     if (!endpoints.some((one) => this.endpoints[one]?.address.startsWith("*"))) {
-      this.#tellNeverEjected(service, rule, policy, endpoints);
+      this.#warnIfNeverEjected(service, rule, policy, endpoints);
       return { outlier };
     }
     if (outlier !== undefined)
@@ -278,7 +281,7 @@ export class Clusters {
   }
 
   /** A host name may stand for any number of endpoints. */
-  #tellNeverEjected(
+  #warnIfNeverEjected(
     { host }: ServiceSource,
     rule: MergedRule | undefined,
     { outlier }: ClusterPolicy,
@@ -296,21 +299,21 @@ export class Clusters {
   }
 
   /** Nobody knows the endpoints: there is none to choose by labels, to eject, or to ask for a certificate. */
-  #tellUseless(
+  #warnIfUnusedWithOriginalDst(
     { host }: ServiceSource,
     rule: MergedRule | undefined,
     { outlier, tls }: ClusterPolicy,
     subset: string | undefined,
   ): void {
-    const tell = (path: string, what: string): void =>
+    const warn = (path: string, what: string): void =>
       this.#deps.problems.warn(
         rule?.titles[0] ?? host,
         path,
         `${what} for ${host}, whose resolution is NONE`,
       );
-    if (subset !== undefined) tell("spec.subsets", `${subset} has no endpoint`);
-    if (outlier !== undefined) tell("spec.trafficPolicy.outlierDetection", "ejects nobody");
-    if (tls === "mutual") tell("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves nobody");
+    if (subset !== undefined) warn("spec.subsets", `${subset} has no endpoint`);
+    if (outlier !== undefined) warn("spec.trafficPolicy.outlierDetection", "ejects nobody");
+    if (tls === "mutual") warn("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves nobody");
   }
 
   #endpointsOf(
@@ -327,18 +330,18 @@ export class Clusters {
       const target = source.ports.find(
         (one) => one.port === port.port && (!hasTwin || (one.isUdp === true) === isUdp),
       )?.targetPort;
-      if (target === undefined || !labelsHold(labels, source.labels)) continue;
+      if (target === undefined || !labelsMatch(labels, source.labels)) continue;
       const address = source.address.includes(":")
         ? (canonicalAddress(source.address) ?? source.address)
         : source.address;
-      const far = this.#deps.networks.wayTo(source);
-      const id = `${far === undefined ? "" : `${far.network}/`}${placeOf(address, target)}`;
+      const remote = this.#deps.networks.routeTo(source);
+      const id = `${remote === undefined ? "" : `${remote.network}/`}${hostPort(address, target)}`;
       if (seen.has(id)) continue;
       seen.add(id);
       const way =
-        far === undefined
-          ? this.#wayTo(service, source, { port, target, id }, by)
-          : this.#wayByGateway(service, source, { target, id, isUdp, far }, by);
+        remote === undefined
+          ? this.#directRoute(service, source, { port, target, id }, by)
+          : this.#gatewayRoute(service, source, { target, id, isUdp, remote }, by);
       if (way === "none") continue;
       const { mesh } = way;
       found.push(
@@ -349,20 +352,20 @@ export class Clusters {
   }
 
   /** Gateways pass on mTLS alone, and read nothing of it but its server name. */
-  #wayByGateway(
+  #gatewayRoute(
     service: ServiceSource,
     source: EndpointSource,
     at: {
       readonly target: number;
       readonly id: string;
       readonly isUdp: boolean;
-      readonly far: FarWay;
+      readonly remote: CrossNetworkRoute;
     },
     { policy }: { readonly policy: ClusterPolicy },
   ): { readonly mesh: MeshRoute } | "none" {
-    const { target, id, isUdp, far } = at;
+    const { target, id, isUdp, remote } = at;
     const route = isUdp ? undefined : this.#meshRoute(service, source, target, policy);
-    const gateways = far.gatewaysFor(service);
+    const gateways = remote.gatewaysFor(service);
     const isPeer = route !== undefined && policy.peers?.includes(route.identity) !== false;
     if (isPeer && gateways.length > 0) {
       const serverName = nameAtGateway(service, source, target);
@@ -379,7 +382,7 @@ export class Clusters {
   }
 
   /** "none": it can be dialled in no way that its mark and the policy allow, which is told. */
-  #wayTo(
+  #directRoute(
     service: ServiceSource,
     source: EndpointSource,
     {
@@ -390,30 +393,30 @@ export class Clusters {
     { policy, rule }: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
   ): { readonly mesh: MeshRoute | undefined } | "none" {
     const { problems } = this.#deps;
-    if (policy.tls !== "disable" && policy.tls !== "outside" && takesTunnels(source)) {
-      const useless = uselessTunnel(source, port);
+    if (policy.tls !== "disable" && policy.tls !== "outside" && acceptsHbone(source)) {
+      const useless = hboneProblem(source, port);
       if (useless === undefined) return { mesh: this.#tunnelRoute(source, id) };
       const reason = `leaves out ${id}, whose label ${TUNNEL_LABEL} says http: ${useless}`;
       problems.warn(service.host, "spec.endpoints", reason);
       return "none";
     }
-    const told = rule?.titles[0] ?? service.host;
-    const unheard = uselessHeader(policy, source, port);
-    if (unheard !== undefined) {
-      const reason = `leaves out ${id}, ${unheard}`;
-      problems.warn(told, "spec.trafficPolicy.proxyProtocol", reason);
+    const ruleTitle = rule?.titles[0] ?? service.host;
+    const headerProblem = proxyHeaderProblem(policy, source, port);
+    if (headerProblem !== undefined) {
+      const reason = `leaves out ${id}, ${headerProblem}`;
+      problems.warn(ruleTitle, "spec.trafficPolicy.proxyProtocol", reason);
       return "none";
     }
-    const tell = (field: string, what: string): void =>
-      problems.warn(told, `spec.trafficPolicy.tls.${field}`, what);
+    const warn = (field: string, what: string): void =>
+      problems.warn(ruleTitle, `spec.trafficPolicy.tls.${field}`, what);
     if (policy.tls === "outside" && source.hasAgent)
-      tell("mode", `calls ${id} past its agent, as nobody: write ISTIO_MUTUAL for workloads`);
+      warn("mode", `calls ${id} past its agent, as nobody: write ISTIO_MUTUAL for workloads`);
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
     if (mesh === undefined)
-      tell("mode", `ISTIO_MUTUAL leaves out ${id}: no agent runs there to answer with mTLS`);
+      warn("mode", `ISTIO_MUTUAL leaves out ${id}: no agent runs there to answer with mTLS`);
     else if (policy.peers?.includes(mesh.identity) === false)
-      tell("subjectAltNames", `leaves out ${id}, which is ${mesh.identity}`);
+      warn("subjectAltNames", `leaves out ${id}, which is ${mesh.identity}`);
     else return { mesh };
     return "none";
   }
@@ -479,7 +482,7 @@ export class Clusters {
       ...(source.otherAddresses === undefined || mesh === undefined
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
-      ...takenOf(source, port, isUdp),
+      ...conflictsOf(source, port, isUdp),
       ...(isUdp ? { isUdp } : {}),
       ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),
     });
@@ -496,10 +499,10 @@ export class Clusters {
 
   #lookup(takes: Lookup, key: string): NameLookup {
     if (takes === "first") return { takes };
-    const places = Array.from({ length: ADDRESSES_PER_NAME_MAX }, (_, place) =>
-      this.#slots(`endpoint|${key}|${place}`),
+    const slots = Array.from({ length: ADDRESSES_PER_NAME_MAX }, (_, position) =>
+      this.#slots(`endpoint|${key}|${position}`),
     );
-    return { takes, slots: places };
+    return { takes, slots };
   }
 
   #slots(key: string): number {
@@ -525,18 +528,18 @@ export class Clusters {
 }
 
 /** Why an endpoint would not understand a PROXY header. */
-function uselessHeader(
+function proxyHeaderProblem(
   { options, tls }: ClusterPolicy,
   { hasAgent }: EndpointSource,
   { protocol }: PortSource,
 ): string | undefined {
-  const isHeard = !hasAgent || tls === "disable" || tls === "outside" || protocol === "tcp";
-  return options.greeting?.is !== "proxy_header" || isHeard
+  const acceptsHeader = !hasAgent || tls === "disable" || tls === "outside" || protocol === "tcp";
+  return options.greeting?.is !== "proxy_header" || acceptsHeader
     ? undefined
     : "whose agent reads requests: it tells the app itself";
 }
 
-const placeOf = (address: string, port: number): string => {
+const hostPort = (address: string, port: number): string => {
   if (address.startsWith("unix:")) return address;
   return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
 };
@@ -545,11 +548,15 @@ const labelOfSecured = ({ title, client: { certificate = "" } }: Secured): strin
   `|${title} ${certificate}`;
 const labelOf = ({ port, protocol }: PortSource): string =>
   protocol === "udp" ? `${port}/udp` : `${port}`;
-function takenOf(
+function conflictsOf(
   { taken = [] }: EndpointSource,
   port: number,
   isUdp: boolean,
-): Pick<Endpoint, "takenAt"> {
-  const places = taken.map(readPlace).filter((one) => one.port === port && one.isUdp === isUdp);
-  return places.length === 0 ? {} : { takenAt: places.map(({ address }) => address) };
+): Pick<Endpoint, "conflictAddresses"> {
+  const conflicts = taken
+    .map(parseListenAddress)
+    .filter((one) => one.port === port && one.isUdp === isUdp);
+  return conflicts.length === 0
+    ? {}
+    : { conflictAddresses: conflicts.map(({ address }) => address) };
 }

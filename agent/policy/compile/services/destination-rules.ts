@@ -6,9 +6,9 @@ import type {
 } from "../../../api/networking/destination-rule.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
 import { isExportedTo, namespaceOf } from "../../match/exported.ts";
-import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { DestinationRule } from "../inputs/sources.ts";
 
@@ -51,7 +51,7 @@ export class DestinationRules {
 
   constructor(
     rules: readonly DestinationRule[],
-    hosts: HostBook,
+    hosts: HostResolver,
     rootNamespace: string,
     workloads: readonly Workload[],
     problems: ProblemList,
@@ -62,7 +62,9 @@ export class DestinationRules {
     for (const { exact, wildcards } of this.#byNamespace.values()) {
       wildcards.sort((a, b) => b.host.length - a.host.length);
       const all = [...[...exact.values()].flat(), ...wildcards];
-      this.#limited.push(...all.filter((rule) => rule.selector === undefined && !isSeen(rule, "")));
+      this.#limited.push(
+        ...all.filter((rule) => rule.selector === undefined && !isVisible(rule, "")),
+      );
     }
   }
 
@@ -98,7 +100,7 @@ export class DestinationRules {
 
   /** May clients of this namespace see services of others differently than everybody else does? */
   overridesFor(clientNamespace: string, services: readonly ServiceName[]): boolean {
-    if (this.#limited.some((rule) => isSeen(rule, clientNamespace))) return true;
+    if (this.#limited.some((rule) => isVisible(rule, clientNamespace))) return true;
     if (clientNamespace === this.#rootNamespace || !this.#byNamespace.has(clientNamespace))
       return false;
     return services.some(
@@ -109,7 +111,7 @@ export class DestinationRules {
   }
 
   /** Why no rule gives the client that subset, as the end of a sentence. */
-  whyWithout(subset: string, client: string, service: ServiceName): string {
+  missingSubsetReason(subset: string, client: string, service: ServiceName): string {
     const namespace = namespaceOf(client);
     const { host } = service;
     if (this.find(client, service)?.namespace === namespace && namespace !== service.namespace)
@@ -126,16 +128,20 @@ export class DestinationRules {
   #in(
     namespace: string,
     host: string,
-    holds: (rule: MergedRule) => boolean,
+    matches: (rule: MergedRule) => boolean,
   ): MergedRule | undefined {
     const rules = this.#byNamespace.get(namespace);
     return (
-      rules?.exact.get(host)?.find(holds) ??
-      rules?.wildcards.find((rule) => holds(rule) && wildcardHolds(rule.host, host))
+      rules?.exact.get(host)?.find(matches) ??
+      rules?.wildcards.find((rule) => matches(rule) && wildcardMatches(rule.host, host))
     );
   }
 
-  #add({ namespace, title, spec }: DestinationRule, hosts: HostBook, problems: ProblemList): void {
+  #add(
+    { namespace, title, spec }: DestinationRule,
+    hosts: HostResolver,
+    problems: ProblemList,
+  ): void {
     let rules = this.#byNamespace.get(namespace);
     if (rules === undefined) {
       rules = { exact: new Map(), wildcards: [] };
@@ -165,19 +171,19 @@ export class DestinationRules {
 }
 
 /** In its own namespace it always is, as in Istio. */
-const isSeen = ({ namespace, exportTo }: MergedRule, client: string): boolean =>
+const isVisible = ({ namespace, exportTo }: MergedRule, client: string): boolean =>
   client === namespace || isExportedTo(client, namespace, exportTo);
 
 const isFor = (rule: MergedRule, client: string): boolean =>
-  rule.selector === undefined && isSeen(rule, client);
+  rule.selector === undefined && isVisible(rule, client);
 
 const selects = ({ namespace, selector }: MergedRule, workload: Workload): boolean =>
   selector !== undefined &&
   namespace === workload.namespace &&
-  labelsHold(selector, workload.labels);
+  labelsMatch(selector, workload.labels);
 
 const isSame = (a: Labels | undefined, b: Labels | undefined): boolean =>
-  a === undefined || b === undefined ? a === b : labelsHold(a, b) && labelsHold(b, a);
+  a === undefined || b === undefined ? a === b : labelsMatch(a, b) && labelsMatch(b, a);
 
 const isAlike = (a: readonly string[] = ["*"], b: readonly string[] = ["*"]): boolean =>
   [...a].sort().join() === [...b].sort().join();

@@ -5,11 +5,11 @@ import type { EndpointSource, PortSource } from "./services.ts";
 export const TUNNEL_LABEL = "networking.istio.io/tunnel";
 
 /** An agent is dialled as agents are. */
-export const takesTunnels = ({ hasAgent, labels }: EndpointSource): boolean =>
+export const acceptsHbone = ({ hasAgent, labels }: EndpointSource): boolean =>
   !hasAgent && new Map(Object.entries(labels)).get(TUNNEL_LABEL) === "http";
 
 /** Why it cannot be dialled so. */
-export function uselessTunnel(
+export function hboneProblem(
   { serviceAccount, lookup }: EndpointSource,
   { protocol, speaks }: PortSource,
 ): string | undefined {

@@ -5,10 +5,10 @@ import { hostLabel, type MeshTargetName, writeServerName } from "../../../api/se
 import type { NetworkGateway } from "../../../api/session/session.ts";
 import type { GatewayAddress } from "../../../base/net/net.ts";
 import { wireName } from "../../match/hosts.ts";
-import { areApart, isExposed } from "../../networks.ts";
+import { isExposed, needsGateway } from "../../networks.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";
 
-export interface FarWay {
+export interface CrossNetworkRoute {
   readonly network: string;
   /** Gateways that pass calls of the service on. */
   gatewaysFor(service: ServiceSource): readonly GatewayAddress[];
@@ -25,9 +25,9 @@ export class Networks {
   }
 
   /** Undefined: directly. */
-  wayTo({ labels }: EndpointSource): FarWay | undefined {
+  routeTo({ labels }: EndpointSource): CrossNetworkRoute | undefined {
     const network = networkOf(labels);
-    if (network === undefined || !areApart(this.own, network, this.#gateways)) return undefined;
+    if (network === undefined || !needsGateway(this.own, network, this.#gateways)) return undefined;
     return {
       network,
       gatewaysFor: (service) =>

@@ -3,13 +3,13 @@
 import type { PeerAuthenticationSpec } from "../../../api/security/security.ts";
 import type { InboundPort, MtlsSource } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 
 export type MtlsMode = InboundPort["mtls"];
 type Policy = Rule<PeerAuthenticationSpec>;
 
-export interface Holding {
+export interface EffectiveMtls {
   readonly mode: MtlsMode;
   readonly by: MtlsSource;
 }
@@ -23,11 +23,11 @@ export class PeerAuthentications {
     for (const policy of policies) {
       if (isForWorkloads(policy)) this.#addForWorkloads(policy, rootNamespace, problems);
       else if (policy.namespace === rootNamespace) {
-        this.#tellIfSecond(this.#mesh, policy, problems);
+        this.#warnIfDuplicate(this.#mesh, policy, problems);
         this.#mesh ??= policy;
       } else {
         const first = this.#namespaces.get(policy.namespace);
-        this.#tellIfSecond(first, policy, problems);
+        this.#warnIfDuplicate(first, policy, problems);
         if (first === undefined) this.#namespaces.set(policy.namespace, policy);
       }
     }
@@ -35,14 +35,14 @@ export class PeerAuthentications {
 
   /** `port` is the one the app listens on. */
   modeOf(namespace: string, labels: Labels, port: number): MtlsMode {
-    return this.holding(namespace, labels, port)?.mode ?? "permissive";
+    return this.resolve(namespace, labels, port)?.mode ?? "permissive";
   }
 
   /** The mode with the resource and the field that say it; undefined: nobody says anything. */
-  holding(namespace: string, labels: Labels, port: number): Holding | undefined {
+  resolve(namespace: string, labels: Labels, port: number): EffectiveMtls | undefined {
     const policy = this.#workloads
       .get(namespace)
-      ?.find(({ spec }) => labelsHold(spec.selector?.matchLabels ?? {}, labels));
+      ?.find(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, labels));
     return (
       (policy && (ofPort(policy, port) ?? own(policy))) ??
       own(this.#namespaces.get(namespace)) ??
@@ -65,7 +65,7 @@ export class PeerAuthentications {
     else there.push(policy);
   }
 
-  #tellIfSecond(first: Policy | undefined, policy: Policy, problems: ProblemList): void {
+  #warnIfDuplicate(first: Policy | undefined, policy: Policy, problems: ProblemList): void {
     if (first !== undefined)
       problems.warn(
         policy.title,
@@ -94,14 +94,14 @@ function modeOf(mtls: Mtls): MtlsMode | undefined {
 const isForWorkloads = ({ spec }: Policy): boolean =>
   Object.keys(spec.selector?.matchLabels ?? {}).length > 0;
 
-function own(policy: Policy | undefined): Holding | undefined {
+function own(policy: Policy | undefined): EffectiveMtls | undefined {
   const mode = modeOf(policy?.spec.mtls);
   if (policy === undefined || mode === undefined) return undefined;
   const by = { policy: nameOf(policy), path: "spec.mtls.mode", selects: isForWorkloads(policy) };
   return { mode, by };
 }
 
-function ofPort(policy: Policy, port: number): Holding | undefined {
+function ofPort(policy: Policy, port: number): EffectiveMtls | undefined {
   const mode = modeOf(policy.spec.portLevelMtls?.[String(port)]);
   if (mode === undefined) return undefined;
   const path = `spec.portLevelMtls["${port}"].mode`;

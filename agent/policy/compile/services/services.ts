@@ -2,7 +2,7 @@
 
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
 import { isOneAddress, isUnixSocket } from "../../../api/schema/policy-values.ts";
-import { saysUdp } from "../../../api/schema/port-protocol.ts";
+import { isUdpPort } from "../../../api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "../../../api/schema/spiffe.ts";
 import type {
   CatalogEndpoint,
@@ -13,7 +13,7 @@ import type { Protocol } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo, namespaceOf } from "../../match/exported.ts";
 import { meshHost } from "../../match/hosts.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import { topologyLabels } from "../../match/locality.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
@@ -84,17 +84,17 @@ export function collectServices(
     const host = canonicalHost(service.host);
     if (found.has(host)) continue;
     const declared = entries.get(host) ?? [];
-    const seen = viewers.map((viewer) => [viewer, entrySeenBy(declared, viewer)] as const);
-    const forMost =
-      entrySeenBy(declared, SYSTEM_NAMESPACE) ?? seen.find(([, one]) => one)?.[1] ?? declared[0];
+    const seen = viewers.map((viewer) => [viewer, entryVisibleTo(declared, viewer)] as const);
+    const commonEntry =
+      entryVisibleTo(declared, SYSTEM_NAMESPACE) ?? seen.find(([, one]) => one)?.[1] ?? declared[0];
     const make = (entry: Entry | undefined) =>
       sourceOf(service, entry, { ...known, isAlone: declared.length === 1 });
     const others = seen.flatMap(([viewer, entry]) =>
-      entry === undefined || entry === forMost ? [] : [[viewer, make(entry)] as const],
+      entry === undefined || entry === commonEntry ? [] : [[viewer, make(entry)] as const],
     );
-    const common = make(forMost);
-    const used = [forMost, ...seen.map(([, entry]) => entry)];
-    tellUnused(declared, used, host, problems);
+    const common = make(commonEntry);
+    const used = [commonEntry, ...seen.map(([, entry]) => entry)];
+    warnAboutShadowed(declared, used, host, problems);
     found.set(host, {
       ...common,
       ...(others.length === 0
@@ -155,7 +155,7 @@ function sourceOf(
 const picks = ({ namespace, spec: { workloadSelector } }: Entry, one: CatalogEndpoint): boolean =>
   workloadSelector?.labels !== undefined &&
   one.namespace === namespace &&
-  labelsHold(workloadSelector.labels, one.labels);
+  labelsMatch(workloadSelector.labels, one.labels);
 
 /** The namespace of who declares it. The catalog names one for each host, and a ServiceEntry holds only where it is seen. */
 const ownerOf = ({ name, namespace }: CatalogService, host: string, entry?: Entry): string =>
@@ -187,7 +187,7 @@ function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
 }
 
 /** One for its own namespace alone goes before all others there, as in Istio. */
-function entrySeenBy(entries: readonly Entry[], viewer: string): Entry | undefined {
+function entryVisibleTo(entries: readonly Entry[], viewer: string): Entry | undefined {
   const seen = entries.filter(({ namespace, spec }) =>
     isExportedTo(viewer, namespace, spec.exportTo),
   );
@@ -198,7 +198,7 @@ const isPrivate = ({ namespace, spec: { exportTo = [] } }: Entry): boolean =>
   exportTo.length > 0 && exportTo.every((to) => to === "." || to === namespace);
 
 /** Clients see another one in its place. */
-function tellUnused(
+function warnAboutShadowed(
   entries: readonly Entry[],
   used: readonly (Entry | undefined)[],
   host: string,
@@ -206,7 +206,7 @@ function tellUnused(
 ): void {
   for (const entry of entries) {
     if (used.includes(entry)) continue;
-    const other = entrySeenBy(entries, entry.namespace);
+    const other = entryVisibleTo(entries, entry.namespace);
     if (other === entry || other === undefined) continue;
     const at = entry.spec.hosts.findIndex((written) => canonicalHost(written) === host);
     problems.warn(
@@ -238,7 +238,7 @@ function undeclared(known: readonly CatalogService[], sources: Sources): Catalog
       if (hosts.has(host)) continue;
       const before = added.get(host)?.ports ?? [];
       const more = ports
-        .filter((p) => !before.some((q) => q.port === p.port && saysUdp(q) === saysUdp(p)))
+        .filter((p) => !before.some((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)))
         .map((p) => ({ port: p.port, name: p.name ?? "", protocol: p.protocol ?? "" }));
       added.set(host, { host, name, namespace, vip4: "", vip6: "", ports: [...before, ...more] });
     }
@@ -284,7 +284,7 @@ function entryEndpoints(
     isByHost && lookup !== undefined
       ? [entryEndpoint(spec, namespace, { address: host })]
       : [...own, ...selected];
-  return all.flatMap((endpoint) => whereIs(endpoint, lookup, entry, known.problems));
+  return all.flatMap((endpoint) => withLookup(endpoint, lookup, entry, known.problems));
 }
 
 const isSameWorkload = (one: CatalogEndpoint, other: CatalogEndpoint): boolean =>
@@ -299,7 +299,7 @@ const LOOKUPS: ReadonlyMap<string, Lookup> = new Map([
 ]);
 
 /** A name is looked up, or it leads nowhere. */
-function whereIs(
+function withLookup(
   endpoint: CatalogEndpoint,
   lookup: Lookup | undefined,
   { title }: Entry,
@@ -330,7 +330,7 @@ function selectedMachines(
       name: entry.name,
       spec: { ...entry.spec, labels: { ...entry.labels, ...entry.spec.labels } },
     }))
-    .filter((entry) => labelsHold(wanted, entry.spec.labels))
+    .filter((entry) => labelsMatch(wanted, entry.spec.labels))
     .map((entry) => entryEndpoint(spec, namespace, entry.spec, entry.name));
 }
 
@@ -362,7 +362,7 @@ const endpointPort = (
 ): EndpointPort => ({
   port: port.number,
   targetPort,
-  ...(saysUdp(port) ? { isUdp: true } : {}),
+  ...(isUdpPort(port) ? { isUdp: true } : {}),
 });
 
 /** Workloads of ours that a ServiceEntry picks: found by where they run already, dialled at the entry's ports. */
@@ -376,7 +376,7 @@ function selectedWorkloads(
   for (const endpoints of catalog.endpoints.values())
     for (const endpoint of endpoints) {
       if (endpoint.namespace !== namespace || endpoint.workload === "") continue;
-      if (!labelsHold(wanted, endpoint.labels)) continue;
+      if (!labelsMatch(wanted, endpoint.labels)) continue;
       const ports = spec.ports.map((p) => endpointPort(p));
       found.set(`${endpoint.workload} ${endpoint.host} ${endpoint.address}`, {
         ...endpoint,

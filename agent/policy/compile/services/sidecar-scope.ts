@@ -1,12 +1,12 @@
 // What a workload sees of the mesh: services that are exported to its namespace, and of these the ones that its Sidecar imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
-import type { EgressListener, Sight } from "../../local-workload.ts";
+import type { EgressListener, SidecarScope } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo } from "../../match/exported.ts";
-import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import { hiddenKey, type Service, type ServicePort, type Snapshot } from "../../snapshot.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
@@ -23,16 +23,16 @@ interface Viewer {
 const isCalledExplicitly = ({ bind, captureMode }: Listener): boolean =>
   bind !== undefined || captureMode === "NONE";
 
-export class Sights {
+export class SidecarScopes {
   readonly #sidecars: readonly Sidecar[];
   readonly #services: readonly ServiceSource[];
-  readonly #hosts: HostBook;
+  readonly #hosts: HostResolver;
   readonly #rootNamespace: string;
 
   constructor(
     sidecars: readonly Sidecar[],
     services: readonly ServiceSource[],
-    hosts: HostBook,
+    hosts: HostResolver,
     rootNamespace: string,
     problems: ProblemList,
   ) {
@@ -49,11 +49,11 @@ export class Sights {
     }
   }
 
-  of(viewer: Viewer): Sight {
+  of(viewer: Viewer): SidecarScope {
     const sidecar = this.sidecarOf(viewer);
     const hides = this.#services.flatMap((service, index) =>
       service.ports
-        .filter(({ port }) => !this.#sees(viewer, sidecar, service, port))
+        .filter(({ port }) => !this.#canSee(viewer, sidecar, service, port))
         .map(({ port }) => hiddenKey(index, port)),
     );
     const policy = sidecar?.spec.outboundTrafficPolicy;
@@ -69,7 +69,9 @@ export class Sights {
   sidecarOf({ namespace, labels }: Viewer): Sidecar | undefined {
     const own = this.#sidecars.filter((one) => one.namespace === namespace);
     return (
-      own.find(({ spec: { workloadSelector: by } }) => by && labelsHold(by.labels ?? {}, labels)) ??
+      own.find(
+        ({ spec: { workloadSelector: by } }) => by && labelsMatch(by.labels ?? {}, labels),
+      ) ??
       own.find(({ spec }) => spec.workloadSelector === undefined) ??
       this.#sidecars.find(
         (one) => one.namespace === this.#rootNamespace && one.spec.workloadSelector === undefined,
@@ -77,7 +79,7 @@ export class Sights {
     );
   }
 
-  #sees(
+  #canSee(
     viewer: Viewer,
     sidecar: Sidecar | undefined,
     common: ServiceSource,
@@ -113,10 +115,10 @@ export class Sights {
     const wanted = listener.port?.number;
     this.#services.forEach((common, index) => {
       const service = sourceFor(common, viewer);
-      const isSeen = isExportedTo(viewer, service.namespace, service.exportTo);
+      const isVisible = isExportedTo(viewer, service.namespace, service.exportTo);
       // A name below a wildcard is found behind that one.
       if (service.within !== undefined) return;
-      if (!isSeen || !this.#imports(listener, viewer, service)) return;
+      if (!isVisible || !this.#imports(listener, viewer, service)) return;
       for (const { port, protocol } of service.ports)
         if (protocol !== "udp" && port === (wanted ?? port))
           byPort.set(port, [...(byPort.get(port) ?? []), index]);
@@ -139,15 +141,15 @@ export class Sights {
       if (of !== "*" && (of === "." ? own : of) !== namespace) return false;
       if (!wanted.startsWith("*")) return this.#hosts.resolve(wanted, namespace) === host;
       const names = [host, `${name}.${namespace}.svc.cluster.local`];
-      return names.some((one) => one === wanted || wildcardHolds(wanted, one));
+      return names.some((one) => one === wanted || wildcardMatches(wanted, one));
     });
   }
 }
 
 /** Marks services that some clients of this host do not see. `bareOf`: the cluster by which these reach a port all the same. */
-export function markUnseen(
+export function markHidden(
   services: readonly Service[],
-  clients: readonly Sight[],
+  clients: readonly SidecarScope[],
   meshPolicy: Snapshot["outboundPolicy"],
   bareOf: (service: number, port: ServicePort) => number | undefined,
 ): readonly Service[] {
@@ -157,18 +159,18 @@ export function markUnseen(
   }));
   if (limited.every(({ hides }) => hides.size === 0)) return services;
   return services.map((service, index) => {
-    const blindTo = ({ port }: ServicePort) =>
+    const hiddenFrom = ({ port }: ServicePort) =>
       limited.filter(({ hides }) => hides.has(hiddenKey(index, port)));
     const { ports, isExternal } = service;
-    if (ports.every((port) => blindTo(port).length === 0)) return service;
-    const isUnseen = ports.every((port) => blindTo(port).length === limited.length);
+    if (ports.every((port) => hiddenFrom(port).length === 0)) return service;
+    const isUnseen = ports.every((port) => hiddenFrom(port).length === limited.length);
     // A name of the mesh is nobody else's: without an answer, what may pass could not.
     if (isUnseen && (isExternal || limited.every(({ mayPass }) => !mayPass)))
       return { ...service, isUnseen: true as const };
     return {
       ...service,
       ports: ports.map((port) =>
-        blindTo(port).some(({ mayPass }) => mayPass)
+        hiddenFrom(port).some(({ mayPass }) => mayPass)
           ? { ...port, bare: bareOf(index, port) }
           : port,
       ),

@@ -8,9 +8,9 @@ import type {
   ClientTls,
   Cluster,
   ClusterLimits,
-  Greeting,
   HashBy,
   OutlierPolicy,
+  Preamble,
   Warmup,
 } from "../../clusters.ts";
 import type { Labels } from "../../match/labels.ts";
@@ -48,18 +48,18 @@ export function policyOf(
   subset: Subset | undefined,
   port: number,
 ): ClusterPolicy {
-  const greeting = greetingOf(subset?.trafficPolicy) ?? greetingOf(rule?.policy);
+  const preamble = preambleOf(subset?.trafficPolicy) ?? preambleOf(rule?.policy);
   const sections = subsetSections(topSections(rule?.policy, port), subset?.trafficPolicy, port);
   return {
     balancer: balancerOf(sections),
     options: {
       ...withValue("hashBy", hashByOf(sections)),
-      ...withValue("hashPlaces", hashPlacesOf(sections)),
+      ...withValue("hashPlaces", hashTableSizeOf(sections)),
       ...withValue("locality", localityPolicyOf(sections)),
       ...withValue("warmup", warmupOf(sections)),
       ...withValue("speaks", speaksOf(sections)),
       ...withValue("http2", http2Of(sections)),
-      ...withValue("greeting", greeting),
+      ...withValue("greeting", preamble),
     },
     passesThrough: sections.loadBalancer?.simple === "PASSTHROUGH",
     limits: {
@@ -68,7 +68,7 @@ export function policyOf(
         subset?.trafficPolicy?.retryBudget ?? rule?.policy?.retryBudget, // no port has its own
       ),
       // The next request may be another client's.
-      ...(greeting?.is === "proxy_header" ? { maxRequestsPerConnection: 1 } : {}),
+      ...(preamble?.is === "proxy_header" ? { maxRequestsPerConnection: 1 } : {}),
     },
     outlier: outlierOf(sections),
     ...tlsOf(sections),
@@ -76,7 +76,7 @@ export function policyOf(
 }
 
 /** No port has its own. */
-function greetingOf(policy: TrafficPolicySpec | undefined): Greeting | undefined {
+function preambleOf(policy: TrafficPolicySpec | undefined): Preamble | undefined {
   const { tunnel, proxyProtocol } = policy ?? {};
   if (tunnel !== undefined) {
     const host = isIpv6Text(tunnel.targetHost) ? `[${tunnel.targetHost}]` : tunnel.targetHost;
@@ -127,7 +127,7 @@ function localityPolicyOf({ loadBalancer }: Sections): Cluster["locality"] {
   if (given.enabled === false) return "off";
   const distribute = given.distribute?.map(({ from, to }) => ({
     from,
-    to: Object.entries(to).map(([place, weight]) => ({ to: place, weight })),
+    to: Object.entries(to).map(([locality, weight]) => ({ to: locality, weight })),
   }));
   return {
     ...withValue("distribute", distribute),
@@ -181,14 +181,14 @@ function cookieAttributes({ ttl, path, attributes = [] }: HttpCookie): string | 
   return [...age, ...(path ? [`Path=${path}`] : []), ...further, "HttpOnly"].join("; ");
 }
 
-const PLACES_MAX = 2 ** 20;
-const PLACES_USUAL = 2 ** 14;
+const HASH_TABLE_SIZE_MAX = 2 ** 20;
+const HASH_TABLE_SIZE_DEFAULT = 2 ** 14;
 
-function hashPlacesOf({ loadBalancer }: Sections): number | undefined {
+function hashTableSizeOf({ loadBalancer }: Sections): number | undefined {
   const { ringHash, maglev, minimumRingSize } = loadBalancer?.consistentHash ?? {};
   const wanted = maglev?.tableSize ?? ringHash?.minimumRingSize ?? minimumRingSize ?? 0;
-  if (wanted <= PLACES_USUAL) return undefined;
-  return Math.min(PLACES_MAX, 2 ** Math.ceil(Math.log2(wanted)));
+  if (wanted <= HASH_TABLE_SIZE_DEFAULT) return undefined;
+  return Math.min(HASH_TABLE_SIZE_MAX, 2 ** Math.ceil(Math.log2(wanted)));
 }
 
 /** As in Istio, useClientProtocol overrules the other. */
@@ -221,7 +221,7 @@ export function appPoolOf(
     retryBudget: _,
     ...limits
   } = limitsOf({ connectionPool }, undefined);
-  const saysIdle = http?.idleTimeout !== undefined || tcp?.idleTimeout !== undefined;
+  const hasIdleTimeout = http?.idleTimeout !== undefined || tcp?.idleTimeout !== undefined;
   return {
     limits: {
       ...limits,
@@ -229,7 +229,7 @@ export function appPoolOf(
         "connectTimeoutMs",
         tcp?.connectTimeout === undefined ? undefined : connectTimeoutMs,
       ),
-      ...withValue("idleTimeoutMs", saysIdle ? idleTimeoutMs : undefined),
+      ...withValue("idleTimeoutMs", hasIdleTimeout ? idleTimeoutMs : undefined),
     },
     ...withValue("speaks", http?.h2UpgradePolicy === "UPGRADE" ? "http2" : undefined),
     ...withValue("http2", http2Of({ connectionPool })),
@@ -267,13 +267,13 @@ function limitsOf(
     idleTimeoutMs:
       milliseconds(http?.idleTimeout ?? tcp?.idleTimeout, DEFAULT_LIMITS.idleTimeoutMs) ||
       UNLIMITED,
-    ...(tcp === undefined ? {} : lifeOf(tcp)),
+    ...(tcp === undefined ? {} : lifetimeOf(tcp)),
   };
 }
 
 type TcpSettings = NonNullable<NonNullable<Sections["connectionPool"]>["tcp"]>;
 
-function lifeOf({ idleTimeout, maxConnectionDuration, tcpKeepalive }: TcpSettings) {
+function lifetimeOf({ idleTimeout, maxConnectionDuration, tcpKeepalive }: TcpSettings) {
   return {
     ...withValue("tcpIdleTimeoutMs", milliseconds(idleTimeout, undefined)),
     ...withValue("maxConnectionMs", milliseconds(maxConnectionDuration, undefined)),

@@ -63,7 +63,7 @@ test("a policy with a target that is not known guards its namespace, and gateway
 test("where paths end alike, a pattern has both ends, and what takes all below a path takes that path", () => {
   const paths = ["/admin", "/a/", "*/b", "/c*", "/", "/d/{*}", "/e/{**}", "/f/*", "/*"];
   const all = policy("a", { rules: [{ to: [{ operation: { paths, notPaths: ["/x"] } }] }] });
-  const { allow } = compileAuthorization([all], WORKLOAD, { ...MESH, endsAlike: true });
+  const { allow } = compileAuthorization([all], WORKLOAD, { ...MESH, ignoresTrailingSlash: true });
   expect(allow[0]?.rules[0]?.to).toEqual([
     {
       paths: [

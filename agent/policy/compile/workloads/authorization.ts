@@ -10,56 +10,56 @@ import type {
   AuthorizationRule,
   AuthorizationRules,
   ConditionMatch,
+  ExtAuthzRules,
   OperationMatch,
-  OutsideRules,
   Patterns,
   SourceMatch,
 } from "../../authorization-rules.ts";
 import { AUTHORITY } from "../../authz/clauses.ts";
 import { comparedHost } from "../../match/hosts.ts";
 import type { Rule } from "../inputs/rule.ts";
-import type { Authorities } from "./ext-authz.ts";
-import { type Governed, reachOf } from "./policy-targets.ts";
+import type { ExtAuthzProviders } from "./ext-authz.ts";
+import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 
 interface MeshRules {
   readonly rootNamespace: string;
   readonly trustDomain: string;
   /** Default: there are none. */
-  readonly authorities?: Authorities;
+  readonly extAuthzProviders?: ExtAuthzProviders;
   /** A path with a slash at its end means the same as without. */
-  readonly endsAlike?: boolean;
+  readonly ignoresTrailingSlash?: boolean;
 }
 
 export function compileAuthorization(
   policies: readonly Rule<AuthorizationPolicySpec>[],
-  workload: Governed,
+  workload: PolicyTarget,
   mesh: MeshRules,
 ): Authorization {
   const enforced = noRules();
   const dryRun = noRules();
-  const asking: Asking[] = [];
+  const customPolicies: CustomPolicy[] = [];
   let hasDryRun = false;
   for (const one of policies) {
     const { annotations, spec } = one;
     const policy = rulesOf(one, workload, mesh);
     if (policy === undefined) continue;
     const action = ACTIONS[spec.action ?? "ALLOW"];
-    const isTried = isDryRun(annotations);
+    const isDryRunPolicy = isDryRun(annotations);
     if (action === "ask") {
       // Nobody is asked as a dry run.
-      if (!isTried) asking.push({ provider: spec.provider?.name ?? "", policy });
+      if (!isDryRunPolicy) customPolicies.push({ provider: spec.provider?.name ?? "", policy });
       continue;
     }
     dryRun[action].push(policy);
-    if (isTried) hasDryRun ||= action !== "audit";
+    if (isDryRunPolicy) hasDryRun ||= action !== "audit";
     else enforced[action].push(policy);
   }
-  const { outside, unknown } = askOutside(asking, mesh.authorities);
+  const { extAuthz, unknown } = groupByProvider(customPolicies, mesh.extAuthzProviders);
   const { deny, allow, audit } = enforced;
   return {
     deny: [...unknown, ...deny],
     allow,
-    ...given("outside", filled(outside)),
+    ...given("outside", filled(extAuthz)),
     ...given("audit", filled(audit)),
     ...(hasDryRun ? { dryRun: { deny: [...unknown, ...dryRun.deny], allow: dryRun.allow } } : {}),
   };
@@ -71,38 +71,49 @@ const filled = <T>(list: readonly T[]): readonly T[] | undefined =>
 /** Undefined: the policy is not for that workload. */
 function rulesOf(
   one: Rule<AuthorizationPolicySpec>,
-  workload: Governed,
+  workload: PolicyTarget,
   mesh: MeshRules,
 ): AuthorizationRules | undefined {
   const { name, namespace, spec } = one;
-  const reach = reachOf(one, workload, mesh.rootNamespace);
+  const reach = policyScopeOf(one, workload, mesh.rootNamespace);
   if (reach === undefined) return undefined;
-  const place = { namespace, trustDomain: mesh.trustDomain, endsAlike: mesh.endsAlike };
-  const rules = (spec.rules ?? []).map((rule) => compileRule(rule, place));
+  const context = {
+    namespace,
+    trustDomain: mesh.trustDomain,
+    ignoresTrailingSlash: mesh.ignoresTrailingSlash,
+  };
+  const rules = (spec.rules ?? []).map((rule) => compileRule(rule, context));
   return { policy: `${namespace}/${name}`, ...reach, rules };
 }
 
-interface Asking {
+interface CustomPolicy {
   readonly provider: string;
   readonly policy: AuthorizationRules;
 }
 
 /** By authority, in Istio's order: by name. `unknown`: policies that ask one that there is not; they refuse what they match. */
-function askOutside(
-  asking: readonly Asking[],
-  authorities: Authorities = new Map(),
-): { readonly outside: readonly OutsideRules[]; readonly unknown: readonly AuthorizationRules[] } {
+function groupByProvider(
+  customPolicies: readonly CustomPolicy[],
+  extAuthzProviders: ExtAuthzProviders = new Map(),
+): {
+  readonly extAuthz: readonly ExtAuthzRules[];
+  readonly unknown: readonly AuthorizationRules[];
+} {
   const of = (name: string): AuthorizationRules[] =>
-    asking.filter(({ provider }) => provider === name).map(({ policy }) => policy);
-  const names = [...new Set(asking.map(({ provider }) => provider))].sort();
+    customPolicies.filter(({ provider }) => provider === name).map(({ policy }) => policy);
+  const names = [...new Set(customPolicies.map(({ provider }) => provider))].sort();
   return {
-    outside: names.flatMap((name) => {
-      const authority = authorities.get(name);
-      return authority === undefined ? [] : [{ authority, policies: of(name) }];
+    extAuthz: names.flatMap((name) => {
+      const extAuthzProvider = extAuthzProviders.get(name);
+      return extAuthzProvider === undefined
+        ? []
+        : [{ provider: extAuthzProvider, policies: of(name) }];
     }),
     unknown: names
-      .filter((name) => !authorities.has(name))
-      .flatMap((lacks) => of(lacks).map((policy) => ({ ...policy, lacks }))),
+      .filter((name) => !extAuthzProviders.has(name))
+      .flatMap((missingProvider) =>
+        of(missingProvider).map((policy) => ({ ...policy, lacks: missingProvider })),
+      ),
   };
 }
 
@@ -118,30 +129,32 @@ type OperationSpec = NonNullable<AuthorizationRuleSpec["to"]>[number]["operation
 type ConditionSpec = NonNullable<AuthorizationRuleSpec["when"]>[number];
 
 /** Where the policy stands: some values mean something only there. */
-interface PolicyPlace {
+interface PolicyContext {
   readonly namespace: string;
   readonly trustDomain: string;
   /** A path with a slash at its end means the same as without. */
-  readonly endsAlike?: boolean | undefined;
+  readonly ignoresTrailingSlash?: boolean | undefined;
 }
 
-const compileRule = (rule: AuthorizationRuleSpec, place: PolicyPlace): AuthorizationRule => ({
-  from: (rule.from ?? []).map(({ source }) => compileSource(source, place)),
-  to: (rule.to ?? []).map(({ operation }) => compileOperation(operation, place.endsAlike)),
-  when: (rule.when ?? []).map((condition) => compileCondition(condition, place)),
+const compileRule = (rule: AuthorizationRuleSpec, context: PolicyContext): AuthorizationRule => ({
+  from: (rule.from ?? []).map(({ source }) => compileSource(source, context)),
+  to: (rule.to ?? []).map(({ operation }) =>
+    compileOperation(operation, context.ignoresTrailingSlash),
+  ),
+  when: (rule.when ?? []).map((condition) => compileCondition(condition, context)),
 });
 
-const compileSource = (source: SourceSpec, place: PolicyPlace): SourceMatch => ({
+const compileSource = (source: SourceSpec, context: PolicyContext): SourceMatch => ({
   ...source,
-  ...given("principals", principals(source.principals, place)),
-  ...given("notPrincipals", principals(source.notPrincipals, place)),
-  ...given("serviceAccounts", accounts(source.serviceAccounts, place)),
-  ...given("notServiceAccounts", accounts(source.notServiceAccounts, place)),
-  ...given("trustDomains", trustDomains(source.trustDomains, place)),
-  ...given("notTrustDomains", trustDomains(source.notTrustDomains, place)),
+  ...given("principals", principals(source.principals, context)),
+  ...given("notPrincipals", principals(source.notPrincipals, context)),
+  ...given("serviceAccounts", accounts(source.serviceAccounts, context)),
+  ...given("notServiceAccounts", accounts(source.notServiceAccounts, context)),
+  ...given("trustDomains", trustDomains(source.trustDomains, context)),
+  ...given("notTrustDomains", trustDomains(source.notTrustDomains, context)),
 });
 
-type Compile = (patterns: Patterns | undefined, place: PolicyPlace) => Patterns | undefined;
+type Compile = (patterns: Patterns | undefined, context: PolicyContext) => Patterns | undefined;
 
 /** Means "this mesh" in everybody's policies, whatever the trust domain is called (Istio's alias). */
 const THIS_MESH = "cluster.local";
@@ -163,17 +176,17 @@ const hostNames: Compile = (patterns) => patterns?.map(comparedHost);
 
 export const compileOperation = (
   { ports, notPorts, ...rest }: OperationSpec,
-  endsAlike = false,
+  ignoresTrailingSlash = false,
 ): OperationMatch => ({
   ...rest,
-  ...(endsAlike ? given("paths", rest.paths?.flatMap(bothEnds)) : {}),
-  ...(endsAlike ? given("notPaths", rest.notPaths?.flatMap(bothEnds)) : {}),
+  ...(ignoresTrailingSlash ? given("paths", rest.paths?.flatMap(withSlashVariants)) : {}),
+  ...(ignoresTrailingSlash ? given("notPaths", rest.notPaths?.flatMap(withSlashVariants)) : {}),
   ...given("ports", ports?.map(Number)),
   ...given("notPorts", notPorts?.map(Number)),
 });
 
 /** With and without a slash at the end. `/a/*` takes `/a/`, so it takes `/a` too. */
-function bothEnds(pattern: string): string[] {
+function withSlashVariants(pattern: string): string[] {
   const [, parent] = /^([^*].*)\/(?:\*|\{\*\*\})$/.exec(pattern) ?? [];
   if (parent !== undefined) return [pattern, parent];
   if (pattern === "/" || pattern.endsWith("*") || pattern.endsWith("{**}")) return [pattern];
@@ -182,14 +195,14 @@ function bothEnds(pattern: string): string[] {
 
 function compileCondition(
   { key, values, notValues }: ConditionSpec,
-  place: PolicyPlace,
+  context: PolicyContext,
 ): ConditionMatch {
   const parsed = parseKey(key);
   const as = valuesOf(parsed);
   return {
     key: parsed,
-    ...given("values", as(values, place)),
-    ...given("notValues", as(notValues, place)),
+    ...given("values", as(values, context)),
+    ...given("notValues", as(notValues, context)),
   };
 }
 

@@ -3,13 +3,13 @@ import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-lim
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { ConcurrencyLimit } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { principals } from "./authorization.ts";
 
 /** Callers are counted in so many places: two come to the same one by chance. */
-const PLACES = 61;
+const CALLER_BLOCKS = 61;
 const QUEUE_REQUESTS = 100;
 
 interface Deps {
@@ -27,15 +27,17 @@ export function compileConcurrencyLimit(
     (namespace === workload.namespace ? 0 : 2) + (spec.selector === undefined ? 1 : 0);
   const [first, second] = policies
     .filter(({ namespace }) => [workload.namespace, mesh.rootNamespace].includes(namespace))
-    .filter(({ spec }) => labelsHold(spec.selector?.matchLabels ?? {}, workload.labels))
+    .filter(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels))
     .sort((a, b) => rankOf(a) - rankOf(b));
   if (first === undefined) return undefined;
   const owner = `${workload.namespace}/${workload.name}`;
   if (second !== undefined && rankOf(second) === rankOf(first))
     problems.warn(second.title, "spec.selector", `${first.title} holds for ${owner}, not this one`);
-  const taken = Array.from({ length: PLACES + 1 }, (_, i) => slots.take(`share|${owner}|${i}`));
-  const [slot, ...places] = taken.filter((one) => one !== undefined);
-  if (slot === undefined || places.length < PLACES) {
+  const allocated = Array.from({ length: CALLER_BLOCKS + 1 }, (_, i) =>
+    slots.take(`share|${owner}|${i}`),
+  );
+  const [slot, ...callerSlots] = allocated.filter((one) => one !== undefined);
+  if (slot === undefined || callerSlots.length < CALLER_BLOCKS) {
     problems.error(first.title, "", "finds no shared counter left on this agent: remove limits");
     return undefined;
   }
@@ -51,6 +53,6 @@ export function compileConcurrencyLimit(
       principals: principals(named, { ...mesh, namespace: first.namespace }) ?? [],
     })),
     slot,
-    places,
+    places: callerSlots,
   };
 }

@@ -3,9 +3,9 @@
 import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { Authorization } from "../../authorization-rules.ts";
-import type { Authority } from "../../ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../../ext-authz-provider.ts";
 import type { InboundPort } from "../../local-workload.ts";
-import type { HostBook } from "../../match/hosts.ts";
+import type { HostResolver } from "../../match/hosts.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
 import type { ServiceSource } from "../services/services.ts";
@@ -13,25 +13,25 @@ import type { ServiceSource } from "../services/services.ts";
 const TIMEOUT_MS = 10_000;
 const FORBIDDEN = 403;
 
-export type Authorities = ReadonlyMap<string, Authority>;
+export type ExtAuthzProviders = ReadonlyMap<string, ExtAuthzProvider>;
 
 /** Those whose service can be asked; why another cannot is in `problems`. */
-export function compileAuthorities(
+export function compileExtAuthzProviders(
   sources: Sources,
   mesh: ProviderMesh,
   problems: ProblemList,
-): Authorities {
+): ExtAuthzProviders {
   const [config] = sources.MeshConfig;
-  const found = new Map<string, Authority>();
+  const found = new Map<string, ExtAuthzProvider>();
   config?.spec.extensionProviders?.forEach((provider, i) => {
-    const authority = compileAuthority(provider, config.namespace, mesh);
-    if (authority === undefined) return;
-    if (typeof authority !== "string") found.set(provider.name, authority);
+    const compiled = compileExtAuthzProvider(provider, config.namespace, mesh);
+    if (compiled === undefined) return;
+    if (typeof compiled !== "string") found.set(provider.name, compiled);
     else
       problems.warn(
         config.title,
         `spec.extensionProviders[${i}]`,
-        `${authority}; what CUSTOM policies ask of it is refused`,
+        `${compiled}; what CUSTOM policies ask of it is refused`,
       );
   });
   for (const { title, spec } of sources.AuthorizationPolicy) {
@@ -55,47 +55,52 @@ export function compileAuthorities(
 export function withoutLoops(
   authorization: Authorization,
   ports: readonly Pick<InboundPort, "appPort" | "services">[],
-  { authorities, hosts }: { readonly authorities: Authorities; readonly hosts: HostBook },
+  {
+    extAuthzProviders,
+    hosts,
+  }: { readonly extAuthzProviders: ExtAuthzProviders; readonly hosts: HostResolver },
 ): Authorization {
   const { outside } = authorization;
   if (outside === undefined) return authorization;
-  const places = [...authorities.values()].map(({ name, host, port }) => ({
+  const providerPorts = [...extAuthzProviders.values()].map(({ name, host, port }) => ({
     ...{ name, port },
     service: hosts.find(host, ""),
   }));
   /** Of the policies that ask `name`, by the ports that they may hold for. */
   const portsFor = (name: string): number[] =>
     ports.flatMap(({ appPort, services }) => {
-      const isEarlier = places.every(
-        (place) =>
-          name < place.name ||
-          !services.some(({ service, port }) => service === place.service && port === place.port),
+      const isEarlier = providerPorts.every(
+        (providerPort) =>
+          name < providerPort.name ||
+          !services.some(
+            ({ service, port }) => service === providerPort.service && port === providerPort.port,
+          ),
       );
       return isEarlier ? [appPort] : [];
     });
-  const spared = outside.map((rules) => {
-    const asked = portsFor(rules.authority.name);
-    if (asked.length === ports.length) return rules;
+  const restricted = outside.map((rules) => {
+    const checkedPorts = portsFor(rules.provider.name);
+    if (checkedPorts.length === ports.length) return rules;
     const policies = rules.policies.map((policy) => ({
       ...policy,
-      ports: (policy.ports ?? asked).filter((port) => asked.includes(port)),
+      ports: (policy.ports ?? checkedPorts).filter((port) => checkedPorts.includes(port)),
     }));
     return { ...rules, policies };
   });
-  return { ...authorization, outside: spared };
+  return { ...authorization, outside: restricted };
 }
 
 export interface ProviderMesh {
   readonly services: readonly ServiceSource[];
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
 }
 
 /** Or why it cannot be asked. Undefined: the provider is of another kind. */
-function compileAuthority(
+function compileExtAuthzProvider(
   provider: ExtensionProviderSpec,
   ownNamespace: string,
   mesh: ProviderMesh,
-): Authority | string | undefined {
+): ExtAuthzProvider | string | undefined {
   const { name, envoyExtAuthzGrpc: grpc, envoyExtAuthzHttp: http } = provider;
   const spec = grpc ?? http;
   if (spec === undefined) return undefined;
@@ -117,7 +122,7 @@ function compileAuthority(
 
 const bodyOf = ({
   includeRequestBodyInCheck: wanted,
-}: NonNullable<ExtensionProviderSpec["envoyExtAuthzGrpc"]>): Pick<Authority, "body"> =>
+}: NonNullable<ExtensionProviderSpec["envoyExtAuthzGrpc"]>): Pick<ExtAuthzProvider, "body"> =>
   wanted === undefined
     ? {}
     : {
@@ -128,7 +133,7 @@ const bodyOf = ({
         },
       };
 
-type Place = Pick<Authority, "host" | "port">;
+type ProviderAddress = Pick<ExtAuthzProvider, "host" | "port">;
 
 /** The port that a provider names, or why agents cannot call it. */
 export function findProviderPort(
@@ -136,7 +141,7 @@ export function findProviderPort(
   ownNamespace: string,
   { services, hosts }: ProviderMesh,
   isGrpc: boolean,
-): Place | string {
+): ProviderAddress | string {
   const [written = "", namespace = ownNamespace] = spec.service.split("/").reverse();
   const service = services[hosts.find(written, namespace) ?? -1];
   if (service === undefined) return `asks ${spec.service}, which is no service of the mesh`;
@@ -152,7 +157,7 @@ export function findProviderPort(
 
 const httpLists = (http: NonNullable<ExtensionProviderSpec["envoyExtAuthzHttp"]>) => ({
   pathPrefix: http.pathPrefix ?? "",
-  shown: lower(http.includeRequestHeadersInCheck),
+  includedHeaders: lower(http.includeRequestHeadersInCheck),
   added: Object.entries(http.includeAdditionalHeadersInCheck ?? {}).map(
     ([name, value]) => [name.toLowerCase(), value] as const,
   ),

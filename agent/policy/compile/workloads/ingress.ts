@@ -2,9 +2,9 @@
 // https://istio.io/latest/docs/reference/config/networking/sidecar/#IstioIngressListener
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
 import { type AppPool, slotsFrom } from "../../clusters.ts";
-import type { AppPlace, InboundPort, LocalWorkload } from "../../local-workload.ts";
+import type { AppEndpoint, InboundPort, LocalWorkload } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
-import { termsOf } from "../gateways/gateway-servers.ts";
+import { tlsSettingsOf } from "../gateways/gateway-servers.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
@@ -68,22 +68,25 @@ function portWith(
     ...{ appAddress: deps.appAddress, appPort: number, protocol: "auto" as const, services: [] },
     ...deps.mtlsOf(number),
   };
-  const { speaks: _, isTls: __, takesGrpcWeb: ___, ...silent } = base as InboundPort;
-  const isSaid = declared === undefined || protocol !== undefined;
-  const spoken = isSaid ? { ...silent, ...portProtocol(protocol, name, number) } : base;
-  const endsTls = base.mtls === "disable" ? tls && termsOf(tls, isHttps(protocol)) : undefined;
+  const { speaks: _, isTls: __, takesGrpcWeb: ___, ...withoutProtocol } = base as InboundPort;
+  const setsProtocol = declared === undefined || protocol !== undefined;
+  const withProtocol = setsProtocol
+    ? { ...withoutProtocol, ...portProtocol(protocol, name, number) }
+    : base;
+  const endsTls =
+    base.mtls === "disable" ? tls && tlsSettingsOf(tls, isHttps(protocol)) : undefined;
   return {
-    ...spoken,
-    ...(endsTls === undefined ? {} : { endsTls, ...within(protocol) }),
+    ...withProtocol,
+    ...(endsTls === undefined ? {} : { endsTls, ...innerProtocol(protocol) }),
     ...(defaultEndpoint === undefined
       ? {}
-      : { leadsTo: { ...placeOf(defaultEndpoint), ...boundTo(bind) } }),
+      : { defaultEndpoint: { ...parseEndpoint(defaultEndpoint), ...boundTo(bind) } }),
   };
 }
 
-function poolAt(place: string, pool: ConnectionPool, { slots }: Deps): AppPool | undefined {
-  const first = slots.take(`inbound|${place}`);
-  const endpoint = slots.take(`inbound endpoint|${place}`);
+function poolAt(key: string, pool: ConnectionPool, { slots }: Deps): AppPool | undefined {
+  const first = slots.take(`inbound|${key}`);
+  const endpoint = slots.take(`inbound endpoint|${key}`);
   if (first === undefined || endpoint === undefined) return undefined;
   return {
     ...appPoolOf(pool),
@@ -95,16 +98,16 @@ function poolAt(place: string, pool: ConnectionPool, { slots }: Deps): AppPool |
 const isHttps = (protocol = ""): boolean => protocol.toUpperCase() === "HTTPS";
 
 /** What callers say within their TLS. */
-const within = (protocol: string | undefined): Pick<InboundPort, "protocol" | "isTls"> => ({
+const innerProtocol = (protocol: string | undefined): Pick<InboundPort, "protocol" | "isTls"> => ({
   protocol: isHttps(protocol) ? "http" : "tcp",
   isTls: undefined,
 });
 
 /** No address stands for all. */
-const boundTo = (bind = "0.0.0.0"): Pick<AppPlace, "for"> =>
+const boundTo = (bind = "0.0.0.0"): Pick<AppEndpoint, "for"> =>
   ["0.0.0.0", "::"].includes(bind) ? {} : { for: canonicalAddress(bind) ?? bind };
 
-function placeOf(text: string): NonNullable<InboundPort["leadsTo"]> {
+function parseEndpoint(text: string): NonNullable<InboundPort["defaultEndpoint"]> {
   if (text.startsWith("unix:")) return { address: text, port: 0 };
   const colon = text.lastIndexOf(":");
   const [address, port] = [text.slice(0, colon), Number(text.slice(colon + 1))];

@@ -2,9 +2,9 @@
 
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { TargetRef } from "../../../api/schema/target-refs.ts";
-import type { ListenerClients, PolicyReach } from "../../listener-clients.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
+import type { ListenerClients, PolicyScope } from "../../policy-scope.ts";
 import { readServerHost } from "../gateways/gateway-servers.ts";
 import type { Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -37,7 +37,7 @@ export function listenersServed(
 ): ServedListener[] {
   if (process?.agent !== true) return [];
   return [
-    ...Gateway.filter(({ spec }) => labelsHold(spec.selector ?? {}, labels)).flatMap(({ spec }) =>
+    ...Gateway.filter(({ spec }) => labelsMatch(spec.selector ?? {}, labels)).flatMap(({ spec }) =>
       spec.servers.map(({ port, hosts }) => ({
         port: port.number,
         hosts: hosts.map((host) => readServerHost(host).host),
@@ -59,7 +59,7 @@ export function listenersServed(
 }
 
 /** The workload that policies are for. */
-export interface Governed {
+export interface PolicyTarget {
   readonly namespace: string;
   readonly labels: Labels;
   /** Services of its namespace that it backs. */
@@ -78,31 +78,32 @@ interface Policy {
 }
 
 /** Undefined: the policy is not for the workload. */
-export function reachOf(
+export function policyScopeOf(
   { namespace, spec: { selector, targetRefs } }: Policy,
-  workload: Governed,
+  workload: PolicyTarget,
   rootNamespace: string,
-): PolicyReach | undefined {
+): PolicyScope | undefined {
   const isOwn = namespace === workload.namespace;
   const isRoot = namespace === rootNamespace;
   if (targetRefs === undefined) {
-    const isMeant = (isOwn || isRoot) && labelsHold(selector?.matchLabels ?? {}, workload.labels);
-    return isMeant ? {} : undefined;
+    const isTargeted =
+      (isOwn || isRoot) && labelsMatch(selector?.matchLabels ?? {}, workload.labels);
+    return isTargeted ? {} : undefined;
   }
   const { backs = [], serves: served = [] } = workload;
   if (targetRefs.some(({ kind, name }) => kind === undefined || name === undefined))
     return isOwn || isRoot || served.length > 0 ? {} : undefined;
-  const meant = backs.filter(
+  const targeted = backs.filter(
     (one) => isOwn && targetRefs.some(({ kind, name }) => kind === one.kind && name === one.name),
   );
-  const ports = meant.flatMap((one) => one.ports);
-  const services = meant.flatMap(({ hosts }) => hosts);
+  const ports = targeted.flatMap((one) => one.ports);
+  const services = targeted.flatMap(({ hosts }) => hosts);
   const clients = clientsOf(targetRefs, served, { namespace, isRoot });
   if (clients.length > 0) return { ports, services, clients };
   return ports.length > 0 ? { ports, services } : undefined;
 }
 
-interface PolicyPlace {
+interface PolicyContext {
   readonly namespace: string;
   readonly isRoot: boolean;
 }
@@ -110,23 +111,25 @@ interface PolicyPlace {
 function clientsOf(
   targets: readonly Partial<TargetRef>[],
   served: readonly ServedListener[],
-  { namespace, isRoot }: PolicyPlace,
+  { namespace, isRoot }: PolicyContext,
 ): readonly ListenerClients[] {
-  const isMeant = ({ gateway }: ServedListener): boolean =>
+  const isTargeted = ({ gateway }: ServedListener): boolean =>
     gateway !== undefined &&
     targets.some(
       ({ kind, name }) =>
         (kind === "Gateway" && name === gateway.name && namespace === gateway.namespace) ||
         (kind === "GatewayClass" && name === gateway.className && isRoot),
     );
-  const meant = served.filter(isMeant);
-  const places = meant.filter((one, i) => meant.findIndex((it) => isAtPort(it, one)) === i);
-  return places.map((place) => {
-    const there = served.filter((one) => isAtPort(one, place));
+  const targeted = served.filter(isTargeted);
+  const distinctPorts = targeted.filter(
+    (one, i) => targeted.findIndex((it) => isAtPort(it, one)) === i,
+  );
+  return distinctPorts.map((listener) => {
+    const there = served.filter((one) => isAtPort(one, listener));
     const hostsOf = (isOwn: boolean): string[] => [
-      ...new Set(there.filter((one) => isMeant(one) === isOwn).flatMap(({ hosts }) => hosts)),
+      ...new Set(there.filter((one) => isTargeted(one) === isOwn).flatMap(({ hosts }) => hosts)),
     ];
-    const { port, isUdp } = place;
+    const { port, isUdp } = listener;
     return { port, ...(isUdp && { isUdp }), hosts: hostsOf(true), others: hostsOf(false) };
   });
 }

@@ -5,7 +5,7 @@ import type { RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { RateLimit } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { compileOperation } from "./authorization.ts";
@@ -15,7 +15,7 @@ interface Deps {
   readonly slots: SlotDraft;
   readonly problems: ProblemList;
   /** As policies read paths (authorization.ts). */
-  readonly endsAlike: boolean;
+  readonly ignoresTrailingSlash: boolean;
   /** Ports of the workload without a protocol, as text; empty: none. */
   readonly undeclared: string;
 }
@@ -35,7 +35,7 @@ export const compileRateLimits = (
     .filter(
       ({ namespace, spec }) =>
         (namespace === workload.namespace || namespace === deps.rootNamespace) &&
-        labelsHold(spec.selector?.matchLabels ?? {}, workload.labels),
+        labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels),
     )
     .flatMap((policy) => {
       if (deps.undeclared !== "")
@@ -51,7 +51,7 @@ function compileLimit(
   policy: Rule<RateLimitSpec>,
   limit: RateLimitSpec["limits"][number],
   workload: Limited,
-  { slots, problems, endsAlike }: Deps,
+  { slots, problems, ignoresTrailingSlash }: Deps,
 ): RateLimit {
   const { requests, burst = requests } = limit;
   const per = parseDuration(limit.per ?? "1s");
@@ -64,7 +64,7 @@ function compileLimit(
     problems.error(policy.title, "", "finds no shared counter left on this agent: remove limits");
   return {
     name,
-    to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, endsAlike)),
+    to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
     byIdentity: limit.by?.identity === true,
     ...(limit.by?.address === true ? { byAddress: true } : {}),
     byHeader: limit.by?.header?.toLowerCase(),

@@ -5,19 +5,24 @@ import type {
   JwtRuleSpec,
   RequestAuthenticationSpec,
 } from "../../../api/security/request-authentication.ts";
-import { bareAudience, type KeySource, type TokenPlace, type TokenRule } from "../../jwt-rules.ts";
+import {
+  bareAudience,
+  type KeySource,
+  type TokenLocation,
+  type TokenRule,
+} from "../../jwt-rules.ts";
 import type { Rule } from "../inputs/rule.ts";
-import { type Governed, reachOf } from "./policy-targets.ts";
+import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 
 /** In the order in which a token tries them: by issuer, as in Istio, then by name of the resource. */
 export const compileTokenRules = (
   policies: readonly Rule<RequestAuthenticationSpec>[],
-  workload: Governed,
+  workload: PolicyTarget,
   rootNamespace: string,
 ): TokenRule[] =>
   policies
     .flatMap((policy) => {
-      const reach = reachOf(policy, workload, rootNamespace);
+      const reach = policyScopeOf(policy, workload, rootNamespace);
       const { namespace, name, spec } = policy;
       const rules = reach === undefined ? [] : (spec.jwtRules ?? []);
       return rules.map((rule, i) => ({
@@ -31,7 +36,7 @@ function byIssuer({ issuer: a = "" }: TokenRule, { issuer: b = "" }: TokenRule):
   return a < b ? -1 : a > b ? 1 : 0;
 }
 
-const ALWAYS_WORDS = ["permission", "scope"];
+const SPACE_DELIMITED_CLAIMS = ["permission", "scope"];
 
 function compileRule(rule: JwtRuleSpec, policy: string, path: string): TokenRule {
   const { issuer, audiences, forwardOriginalToken, outputPayloadToHeader } = rule;
@@ -45,13 +50,15 @@ function compileRule(rule: JwtRuleSpec, policy: string, path: string): TokenRule
     ...(issuer === undefined ? {} : { issuer }),
     ...(audiences === undefined ? {} : { audiences: audiences.map(bareAudience) }),
     keys: keySource(rule),
-    from: placesOf(rule),
+    from: locationsOf(rule),
     ...(forwardOriginalToken === true ? { isForwarded: true } : {}),
     ...(outputPayloadToHeader === undefined
       ? {}
       : { payloadHeader: outputPayloadToHeader.toLowerCase() }),
     ...(claimHeaders === undefined ? {} : { claimHeaders }),
-    wordClaims: [...new Set([...ALWAYS_WORDS, ...(rule.spaceDelimitedClaims ?? [])])],
+    spaceDelimitedClaims: [
+      ...new Set([...SPACE_DELIMITED_CLAIMS, ...(rule.spaceDelimitedClaims ?? [])]),
+    ],
   };
 }
 
@@ -71,7 +78,7 @@ function keySource({ issuer = "", jwks, jwksUri, jwks_uri, timeout }: JwtRuleSpe
 export const keyUrlsOf = ({ jwtRules = [] }: RequestAuthenticationSpec): readonly string[] =>
   jwtRules.map(keySource).flatMap((source) => (source.is === "url" ? source.url : []));
 
-function placesOf({ fromHeaders, fromParams, fromCookies }: JwtRuleSpec): TokenPlace[] {
+function locationsOf({ fromHeaders, fromParams, fromCookies }: JwtRuleSpec): TokenLocation[] {
   if ((fromHeaders ?? fromParams ?? fromCookies) === undefined)
     return [
       { is: "header", name: "authorization", prefix: "bearer " },

@@ -6,8 +6,8 @@ import {
   telemetryDocument,
 } from "../../../../test/support/telemetry/traced-mesh.ts";
 import { readResources } from "../../../api/read-yaml.ts";
-import { closedForm } from "../../fail-closed/closed-form.ts";
-import { Vocabulary } from "../../fail-closed/document-reader.ts";
+import { failClosedForm } from "../../fail-closed/closed-form.ts";
+import { Capabilities } from "../../fail-closed/document-reader.ts";
 import { ANNOUNCED } from "../../fail-closed/enforced-fields.ts";
 
 const FOR_CLIENT = "selector: { matchLabels: { app: client } }";
@@ -67,9 +67,9 @@ test("a second Telemetry of one level, an unknown provider and a missing service
 });
 
 test("an agent from before Telemetry gets no tracing, and no policy in its place", () => {
-  const old = new Vocabulary(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+  const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
   const [, config, telemetry] = readResources(WITH_DEFAULT + sampling(1), "file").resources.map(
-    (one) => closedForm(one, old).document,
+    (one) => failClosedForm(one, old).document,
   );
   expect([config?.kind, config?.spec]).toEqual(["MeshConfig", { extensionProviders: [] }]);
   expect(telemetry).toBeUndefined();
@@ -78,13 +78,13 @@ test("an agent from before Telemetry gets no tracing, and no policy in its place
 test.each(["defaultProviders: { tracing: [otel] }", "accessLogFile: /dev/stdout"])(
   "such an agent keeps a guard that it knows, and denies nothing for `%s`",
   (fields) => {
-    const old = new Vocabulary(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+    const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
     const pathNormalization = { normalization: "MERGE_SLASHES" };
     const text = `${providerDocuments()}  ${fields}\n  pathNormalization: ${JSON.stringify(pathNormalization)}\n`;
     const [, config] = readResources(text, "file").resources;
     const closed = (more: object) =>
       config &&
-      closedForm({ ...config, spec: { ...(config.spec as object), ...more } }, old).document;
+      failClosedForm({ ...config, spec: { ...(config.spec as object), ...more } }, old).document;
     expect(closed({})?.spec).toEqual({ extensionProviders: [], pathNormalization });
     for (const guard of [{ newGuard: true }, { pathNormalization: { normalization: "NEW" } }])
       expect(closed(guard)?.kind).toBe("AuthorizationPolicy");

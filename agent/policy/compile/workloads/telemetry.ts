@@ -2,7 +2,7 @@
 // https://istio.io/latest/docs/tasks/observability/telemetry/#scope-inheritance-and-overrides
 
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import { type Labels, labelsHold } from "../../match/labels.ts";
+import { type Labels, labelsMatch } from "../../match/labels.ts";
 import type { Telemetry } from "../../telemetry.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
@@ -59,7 +59,7 @@ export class Telemetries {
     );
     if (workload !== undefined) {
       const { namespace, name, labels } = workload;
-      const selects = (wanted?: Labels) => wanted !== undefined && labelsHold(wanted, labels);
+      const selects = (wanted?: Labels) => wanted !== undefined && labelsMatch(wanted, labels);
       layers.push(this.#oldest(namespace, `${namespace}/${name}`, selects));
     }
     return layers.flatMap((one) => one?.spec ?? []);

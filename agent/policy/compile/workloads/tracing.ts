@@ -50,12 +50,12 @@ function compileSide(
   const collector = providers.collector(name);
   if (provider === undefined || collector === undefined || last("disableSpanReporting") === true)
     return undefined;
-  const outsidePerSecond = last("outsideTracesPerSecond");
+  const externalPerSecond = last("outsideTracesPerSecond");
   return {
     side,
     collector,
     percent: last("randomSamplingPercentage") ?? PERCENT,
-    ...(outsidePerSecond === undefined ? {} : { outsidePerSecond }),
+    ...(externalPerSecond === undefined ? {} : { externalPerSecond }),
     formats: provider.propagation ?? ["W3C"],
     tags: tagsOf(last("customTags")),
     tagBytesMax: provider.maxTagLength ?? TAG_BYTES_MAX,

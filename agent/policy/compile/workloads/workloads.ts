@@ -2,12 +2,12 @@
 
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
-import { saysUdp } from "../../../api/schema/port-protocol.ts";
+import { isUdpPort } from "../../../api/schema/port-protocol.ts";
 import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
-import { readTaskPlaces } from "../../../base/task-mark.ts";
+import { readTaskLocations } from "../../../base/task-mark.ts";
 import type { Authorization } from "../../authorization-rules.ts";
-import { asksServerName } from "../../authz/authorize.ts";
-import { asksUser } from "../../authz/clauses.ts";
+import { needsServerName } from "../../authz/authorize.ts";
+import { needsUser } from "../../authz/clauses.ts";
 import {
   areContainers,
   type InboundPort,
@@ -15,17 +15,17 @@ import {
   type ProcessSelector,
   type Protocol,
 } from "../../local-workload.ts";
-import { type HostBook, meshHost } from "../../match/hosts.ts";
-import { labelsHold } from "../../match/labels.ts";
+import { type HostResolver, meshHost } from "../../match/hosts.ts";
+import { labelsMatch } from "../../match/labels.ts";
 import type { PortDraft, SlotDraft } from "../inputs/allocators.ts";
 import { pathNormalizationOf } from "../inputs/mesh-config.ts";
 import { type PortProtocol, portProtocol } from "../inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
-import type { Holding, PeerAuthentications } from "../services/peer-authentication.ts";
+import type { EffectiveMtls, PeerAuthentications } from "../services/peer-authentication.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
-import { type Authorities, withoutLoops } from "./ext-authz.ts";
+import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { listenersServed, type ServicePorts } from "./policy-targets.ts";
 import { compileRateLimits } from "./rate-limits.ts";
 import { compileTokenRules } from "./request-authentication.ts";
@@ -35,12 +35,12 @@ type Workload = Rule<WorkloadSpec>;
 interface WorkloadsDeps {
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
   readonly sources: Sources;
-  readonly hosts: HostBook;
+  readonly hosts: HostResolver;
   readonly peerAuthentications: PeerAuthentications;
   readonly mesh: {
     readonly rootNamespace: string;
     readonly trustDomain: string;
-    readonly authorities: Authorities;
+    readonly extAuthzProviders: ExtAuthzProviders;
   };
   readonly ports: PortDraft;
   readonly slots: SlotDraft;
@@ -51,7 +51,7 @@ export const localWorkloads = (host: string, sources: Sources): readonly Workloa
   sources.Workload.filter(({ spec }) => spec.hosts.includes(host));
 
 /** The workload with the targets by which policies can name it. */
-export const governedOf = (workload: Workload, sources: Sources, hosts: HostBook) => ({
+export const policyTargetOf = (workload: Workload, sources: Sources, hosts: HostResolver) => ({
   ...workload,
   backs: backedBy(workload, sources.ServiceEntry, hosts),
   serves: listenersServed(workload, sources),
@@ -84,22 +84,26 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       continue;
     }
     const ports = inboundPorts(workload, deps);
-    const governed = governedOf(workload, deps.sources, deps.hosts);
-    const policies = compileAuthorization(deps.sources.AuthorizationPolicy, governed, {
+    const target = policyTargetOf(workload, deps.sources, deps.hosts);
+    const policies = compileAuthorization(deps.sources.AuthorizationPolicy, target, {
       ...deps.mesh,
-      endsAlike: endAlike(deps.sources),
+      ignoresTrailingSlash: ignoresSlashIn(deps.sources),
     });
     const { hosts, mesh } = deps;
-    const authorization = withoutLoops(policies, ports, { hosts, authorities: mesh.authorities });
-    tellNameless(`${namespace}/${name}`, ports, authorization, deps.problems);
+    const authorization = withoutLoops(policies, ports, {
+      hosts,
+      extAuthzProviders: mesh.extAuthzProviders,
+    });
+    warnIfNoSni(`${namespace}/${name}`, ports, authorization, deps.problems);
     const tokenRules = compileTokenRules(
       deps.sources.RequestAuthentication,
-      governed,
+      target,
       deps.mesh.rootNamespace,
     );
-    if (tokenRules.length === 0) tellUserless(`${namespace}/${name}`, authorization, deps.problems);
+    if (tokenRules.length === 0)
+      warnIfNoEndUser(`${namespace}/${name}`, authorization, deps.problems);
     const undeclared = ports.filter(({ protocol }) => protocol === "auto");
-    if (undeclared.length > 0) tellUndeclared(title, undeclared, deps.problems);
+    if (undeclared.length > 0) warnIfNoProtocol(title, undeclared, deps.problems);
     compiled.push({
       name,
       namespace,
@@ -129,7 +133,7 @@ const isEmpty = (selector: ProcessSelector): boolean =>
   selector.is === "agent" || (selector.is === "cgroups" && selector.cgroups.length === 0);
 
 function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
-  const task = readTaskPlaces(workload);
+  const task = readTaskLocations(workload);
   return task === undefined ? {} : { task };
 }
 
@@ -137,7 +141,8 @@ const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
   probe === undefined ? {} : { probe };
 
 /** Whether a path means the same with a slash at its end. */
-const endAlike = ({ MeshConfig }: Sources): boolean => pathNormalizationOf(MeshConfig) === "strict";
+const ignoresSlashIn = ({ MeshConfig }: Sources): boolean =>
+  pathNormalizationOf(MeshConfig) === "strict";
 
 function rateLimitsOf(
   workload: Workload,
@@ -146,7 +151,7 @@ function rateLimitsOf(
 ): Pick<LocalWorkload, "rateLimits"> {
   const rateLimits = compileRateLimits(sources.RateLimit, workload, {
     rootNamespace: mesh.rootNamespace,
-    endsAlike: endAlike(sources),
+    ignoresTrailingSlash: ignoresSlashIn(sources),
     slots,
     problems,
     undeclared: portsIn(undeclared),
@@ -169,7 +174,7 @@ const portsIn = (ports: readonly InboundPort[]): string =>
     : `${ports.length === 1 ? "port" : "ports"} ${ports.map(({ appPort }) => appPort).join(", ")}`;
 
 /** Nobody listens for a server name there, so a condition on it holds for none. */
-function tellNameless(
+function warnIfNoSni(
   workload: string,
   ports: readonly InboundPort[],
   { deny, allow }: Authorization,
@@ -177,7 +182,7 @@ function tellNameless(
 ): void {
   const nameless = ports.filter(({ isTls, protocol }) => isTls !== true && protocol !== "udp");
   for (const policy of [...deny, ...allow]) {
-    if (!asksServerName({ deny: [policy], allow: [] })) continue;
+    if (!needsServerName({ deny: [policy], allow: [] })) continue;
     for (const { appPort } of nameless)
       problems.warn(
         `AuthorizationPolicy ${policy.policy}`,
@@ -188,13 +193,13 @@ function tellNameless(
 }
 
 /** Without one, no request has an end user: a policy that asks for one admits nobody, or denies everybody. */
-function tellUserless(
+function warnIfNoEndUser(
   workload: string,
   { deny, allow }: Authorization,
   problems: ProblemList,
 ): void {
   for (const { policy, rules } of [...deny, ...allow])
-    if (rules.some(asksUser))
+    if (rules.some(needsUser))
       problems.warn(
         `AuthorizationPolicy ${policy}`,
         "spec.rules",
@@ -203,7 +208,7 @@ function tellUserless(
 }
 
 /** An agent vouches for callers only where it reads all that they say (docs/decisions/0042-who-an-app-believes.md). */
-function tellUndeclared(
+function warnIfNoProtocol(
   title: string,
   undeclared: readonly InboundPort[],
   problems: ProblemList,
@@ -216,24 +221,24 @@ function tellUndeclared(
 }
 
 export function selectorOf({
-  process: who,
+  process: processes,
   numTrustedProxies: trustedProxies,
   proxyProtocol,
 }: Pick<WorkloadSpec, "process" | "numTrustedProxies" | "proxyProtocol">): ProcessSelector {
-  if (who.agent === true)
+  if (processes.agent === true)
     return {
       is: "agent",
       ...(trustedProxies === undefined ? {} : { trustedProxies }),
       ...(proxyProtocol === true ? { hasProxyHeader: true } : {}),
     };
-  if (who.others === true) return { is: "others" };
-  if (who.user !== undefined) return { is: "user", user: who.user };
-  if (who.uid !== undefined) return { is: "uid", uid: who.uid };
-  if (who.gid !== undefined) return { is: "gid", gid: who.gid };
-  if (who.cgroups !== undefined) return { is: "cgroups", cgroups: who.cgroups };
-  if (who.container !== undefined) return { is: "container", container: who.container };
-  if (who.network !== undefined) return { is: "network", network: who.network };
-  return { is: "slice", slice: who.slice ?? "" };
+  if (processes.others === true) return { is: "others" };
+  if (processes.user !== undefined) return { is: "user", user: processes.user };
+  if (processes.uid !== undefined) return { is: "uid", uid: processes.uid };
+  if (processes.gid !== undefined) return { is: "gid", gid: processes.gid };
+  if (processes.cgroups !== undefined) return { is: "cgroups", cgroups: processes.cgroups };
+  if (processes.container !== undefined) return { is: "container", container: processes.container };
+  if (processes.network !== undefined) return { is: "network", network: processes.network };
+  return { is: "slice", slice: processes.slice ?? "" };
 }
 
 interface Declared {
@@ -266,7 +271,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
         services: [{ service, port: declared.port }],
       });
     else {
-      const differ = agreeOn(known, declared.spoken);
+      const differ = mergeProtocol(known, declared.spoken);
       if (differ !== undefined)
         deps.problems.warn(
           title,
@@ -285,16 +290,16 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(spec.numTrustedProxies === undefined ? {} : { trustedProxies: spec.numTrustedProxies }),
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
-    ...mtlsOf(deps.peerAuthentications.holding(namespace, labels, appPort)),
+    ...mtlsOf(deps.peerAuthentications.resolve(namespace, labels, appPort)),
     services,
   }));
 }
 
 /** Container runtimes publish ports as root, and on loopback by a program of their own. A task in a cgroup may have a network of its own. */
 function mayBePublished(spec: WorkloadSpec): boolean {
-  const { process: who, address } = spec;
-  const isRoot = who.uid === 0 || who.user === "root";
-  const mayBe = areContainers(selectorOf(spec)) || isRoot || who.cgroups !== undefined;
+  const { process: processes, address } = spec;
+  const isRoot = processes.uid === 0 || processes.user === "root";
+  const mayBe = areContainers(selectorOf(spec)) || isRoot || processes.cgroups !== undefined;
   return address !== "loopback" && mayBe;
 }
 
@@ -302,30 +307,32 @@ function mayBePublished(spec: WorkloadSpec): boolean {
 function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, protocol: Protocol) {
   const ports = services
     .flatMap((service) => service.ports)
-    .filter((port) => (port.targetPort ?? port.port) === appPort && !saysUdp(port));
+    .filter((port) => (port.targetPort ?? port.port) === appPort && !isUdpPort(port));
   const isOpen = ports.every((one) => one.whileAgentIsDown === "OPEN");
   return protocol !== "udp" && ports.length > 0 && isOpen;
 }
 
 /** What one service declares holds for the app, whichever service comes first; of two that are declared, the first. */
-function agreeOn(
+function mergeProtocol(
   known: { spoken: PortProtocol },
   declared: PortProtocol,
 ): { readonly holds: string; readonly other: string } | undefined {
-  const [first, second] = [wordOf(known.spoken), wordOf(declared)];
+  const [first, second] = [protocolName(known.spoken), protocolName(declared)];
   if (first === second) return undefined;
   if (known.spoken.protocol !== "auto") return { holds: first, other: second };
   known.spoken = declared;
   return { holds: second, other: first };
 }
 
-const wordOf = ({ protocol, speaks, isTls, takesGrpcWeb }: PortProtocol): string => {
+const protocolName = ({ protocol, speaks, isTls, takesGrpcWeb }: PortProtocol): string => {
   if (takesGrpcWeb === true) return "grpc-web";
   return isTls === true ? "tls" : (speaks ?? protocol);
 };
 
-export const mtlsOf = (holding: Holding | undefined): Pick<InboundPort, "mtls" | "mtlsBy"> =>
-  holding === undefined ? { mtls: "permissive" } : { mtls: holding.mode, mtlsBy: holding.by };
+export const mtlsOf = (
+  effective: EffectiveMtls | undefined,
+): Pick<InboundPort, "mtls" | "mtlsBy"> =>
+  effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
 
 const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
   (spec.services ?? []).flatMap((service) =>
@@ -344,7 +351,7 @@ const entriesOf = (
 ): readonly Rule<ServiceEntrySpec>[] =>
   entries.filter(({ namespace: of, spec }) => {
     const wanted = spec.workloadSelector?.labels;
-    return of === namespace && wanted !== undefined && labelsHold(wanted, labels);
+    return of === namespace && wanted !== undefined && labelsMatch(wanted, labels);
   });
 
 const entryPorts = (workload: Workload, entries: readonly Rule<ServiceEntrySpec>[]): Declared[] =>
@@ -363,7 +370,7 @@ const entryPorts = (workload: Workload, entries: readonly Rule<ServiceEntrySpec>
 const backedBy = (
   workload: Workload,
   entries: readonly Rule<ServiceEntrySpec>[],
-  hosts: HostBook,
+  hosts: HostResolver,
 ): readonly ServicePorts[] => [
   ...(workload.spec.services ?? []).map(({ name, ports }) => ({
     kind: "Service" as const,

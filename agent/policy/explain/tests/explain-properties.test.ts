@@ -2,19 +2,19 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import {
-  asked,
+  anyRequest,
   CURL,
   caller,
   compiled,
-  engineSays,
-  judged,
+  engineDecision,
+  explainQuery,
   OPAQUE,
   PAGE,
+  PLAINTEXT_CLIENT,
   PORT,
   type Policies,
   policies,
-  question,
-  STRANGER,
+  workloadWith,
 } from "../../../../test/support/policy/policy-calls.ts";
 import { edited } from "../../../../test/support/policy/policy-edit.ts";
 import { checkResource } from "../../../api/parse-resource.ts";
@@ -25,10 +25,15 @@ import { dryRunVerdict } from "../../authz/authorize.ts";
 import { type Action, AUTHORITY, ruleMiss } from "../../authz/clauses.ts";
 import type { Caller, RequestView } from "../../request-view.ts";
 import { explain } from "../explain.ts";
-import { type Judged, PATH, type Question, ruleOutcome } from "../question.ts";
+import { type CalledWorkload, type ExplainInput, PATH, ruleOutcome } from "../explain-input.ts";
 
 /** Of one rule by itself: an ALLOW policy of only that, or a DENY policy. */
-function ruleMatches(workload: Judged, step: ExplainStep, path: string, call: Question): boolean {
+function ruleMatches(
+  workload: CalledWorkload,
+  step: ExplainStep,
+  path: string,
+  call: ExplainInput,
+): boolean {
   const { deny, allow, outside = [], audit = [], dryRun } = workload.authorization;
   const isAllow = step.says.startsWith("ALLOW");
   const all = isAllow
@@ -39,14 +44,14 @@ function ruleMatches(workload: Judged, step: ExplainStep, path: string, call: Qu
   if (rule === undefined) throw new Error(`${step.name} has no ${path}`);
   const alone = [{ policy: "alone", rules: [rule] }];
   const only = isAllow ? { deny: [], allow: alone } : { deny: alone, allow: [] };
-  return engineSays(only, call).allowed === isAllow;
+  return engineDecision(only, call).allowed === isAllow;
 }
 
-const isAboutAuthorities = (note: string): boolean =>
+const isAboutExtAuthz = (note: string): boolean =>
   / (is asked about|asks the outside authority) /.test(note);
 const isAboutDryRuns = (note: string): boolean => note.startsWith("if the dry runs were enforced");
 
-function checkRules(workload: Judged, step: ExplainStep, call: Question): void {
+function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainInput): void {
   for (const { path, outcome, clauses } of step.rules) {
     const matches = ruleMatches(workload, step, path, call);
     expect([step.name, path, outcome]).toEqual([step.name, path, matches ? "match" : "no_match"]);
@@ -56,53 +61,53 @@ function checkRules(workload: Judged, step: ExplainStep, call: Question): void {
 
 describe("whatever the policies and the call", () => {
   test("the explained verdict is the enforced one, and so is each rule's", () => {
-    const seen = { allowed: 0, denied: 0, changed: 0, asking: 0 };
-    const holds = (specs: Policies, who: Caller, what: RequestView | typeof OPAQUE) => {
-      const [workload, call] = [judged(specs), question(who, what)];
+    const seen = { allowed: 0, denied: 0, changed: 0, extAuthz: 0 };
+    const holds = (specs: Policies, peer: Caller, view: RequestView | typeof OPAQUE) => {
+      const [workload, call] = [workloadWith(specs), explainQuery(peer, view)];
       const found = explain(workload, PORT, call);
       seen[found.verdict]++;
-      const { allowed } = engineSays(workload.authorization, call);
+      const { allowed } = engineDecision(workload.authorization, call);
       expect(found.verdict).toBe(allowed ? "allowed" : "denied");
       const isChanged = dryRunVerdict(workload.authorization, call) !== undefined;
       expect(found.notes.some(isAboutDryRuns)).toBe(isChanged);
       if (isChanged) seen.changed++;
-      if (found.notes.some(isAboutAuthorities)) seen.asking++;
+      if (found.notes.some(isAboutExtAuthz)) seen.extAuthz++;
       for (const step of found.steps.slice(1)) checkRules(workload, step, call);
     };
-    fc.assert(fc.property(policies, caller, asked, holds), { numRuns: 3_000 });
+    fc.assert(fc.property(policies, caller, anyRequest, holds), { numRuns: 3_000 });
     expect(Math.min(seen.allowed, seen.denied)).toBeGreaterThan(200);
     expect(seen.changed).toBeGreaterThan(100);
-    expect(seen.asking).toBeGreaterThan(30);
+    expect(seen.extAuthz).toBeGreaterThan(30);
   });
 
   test("the edits that are offered are valid and admit the call, and where they say so nobody else", () => {
     const seen = { edited: 0, narrow: 0 };
     const holds = (
       specs: Policies,
-      who: Caller,
-      what: RequestView | typeof OPAQUE,
+      peer: Caller,
+      view: RequestView | typeof OPAQUE,
       other: RequestView | typeof OPAQUE,
     ) => {
-      const [workload, call] = [judged(specs), question(who, what)];
+      const [workload, call] = [workloadWith(specs), explainQuery(peer, view)];
       const { verdict, admit, notes } = explain(workload, PORT, call);
       // Allowed: nothing to say. Denied: an edit, or why there is none.
-      const others = notes.filter((note) => !isAboutDryRuns(note) && !isAboutAuthorities(note));
+      const others = notes.filter((note) => !isAboutDryRuns(note) && !isAboutExtAuthz(note));
       expect(admit.length + others.length > 0).toBe(verdict === "denied");
       if (admit.length === 0) return;
       seen.edited++;
       const after = afterChanges(specs, admit);
       for (const [name, spec] of Object.entries(after))
         expect(problemsOf(spec)).toEqual(problemsOf(specs[name] ?? {}));
-      expect(engineSays(compiled(after), call).allowed).toBe(true);
+      expect(engineDecision(compiled(after), call).allowed).toBe(true);
       if (admit.some(({ widens }) => widens !== undefined)) return;
       seen.narrow++;
-      for (const somebody of [PAGE, CURL, STRANGER].filter((one) => one !== who)) {
-        const theirs = question(somebody, other);
-        const before = engineSays(workload.authorization, theirs).allowed;
-        expect(engineSays(compiled(after), theirs).allowed).toBe(before);
+      for (const otherPeer of [PAGE, CURL, PLAINTEXT_CLIENT].filter((one) => one !== peer)) {
+        const theirs = explainQuery(otherPeer, other);
+        const before = engineDecision(workload.authorization, theirs).allowed;
+        expect(engineDecision(compiled(after), theirs).allowed).toBe(before);
       }
     };
-    fc.assert(fc.property(policies, caller, asked, asked, holds), { numRuns: 4_500 });
+    fc.assert(fc.property(policies, caller, anyRequest, anyRequest, holds), { numRuns: 4_500 });
     expect(seen.edited).toBeGreaterThan(500);
     expect(seen.narrow).toBeGreaterThan(100);
   });
@@ -112,26 +117,26 @@ test("what is said with some values withheld is true, or said to be unknown", ()
   const seen = { unknown: 0, known: 0 };
   const holds = (
     specs: Policies,
-    who: Caller,
-    what: RequestView | typeof OPAQUE,
+    peer: Caller,
+    view: RequestView | typeof OPAQUE,
     notKept: readonly string[],
   ) => {
-    const withheld = question(who, hidden(what, notKept), new Set(notKept));
+    const withheld = explainQuery(peer, hidden(view, notKept), new Set(notKept));
     for (const [rule, action] of rulesOf(specs)) {
       const { is } = ruleOutcome(rule, withheld, action);
       seen[is === "unknown" ? "unknown" : "known"]++;
       if (is === "unknown") continue;
-      const isTrue = ruleMiss(rule, question(who, what), action) === undefined;
+      const isTrue = ruleMiss(rule, explainQuery(peer, view), action) === undefined;
       expect(is).toBe(isTrue ? "match" : "no_match");
     }
   };
   const names = fc.subarray([PATH, AUTHORITY, "x-team", "x-forwarded-for"], { minLength: 1 });
-  fc.assert(fc.property(policies, caller, asked, names, holds), { numRuns: 3_000 });
+  fc.assert(fc.property(policies, caller, anyRequest, names, holds), { numRuns: 3_000 });
   expect(Math.min(seen.known, seen.unknown)).toBeGreaterThan(20);
 });
 
 function rulesOf(specs: Policies): (readonly [AuthorizationRule, Action])[] {
-  const { deny, allow } = judged(specs).authorization;
+  const { deny, allow } = workloadWith(specs).authorization;
   return [
     ...deny.flatMap(({ rules }) => rules.map((rule) => [rule, "deny"] as const)),
     ...allow.flatMap(({ rules }) => rules.map((rule) => [rule, "allow"] as const)),
@@ -140,16 +145,16 @@ function rulesOf(specs: Policies): (readonly [AuthorizationRule, Action])[] {
 
 /** As a record would have it: cut, or absent. */
 const hidden = (
-  what: RequestView | typeof OPAQUE,
+  view: RequestView | typeof OPAQUE,
   notKept: readonly string[],
 ): RequestView | typeof OPAQUE =>
-  what === OPAQUE
+  view === OPAQUE
     ? OPAQUE
     : {
-        ...what,
-        path: notKept.includes(PATH) ? what.path.slice(0, 3) : what.path,
-        authority: notKept.includes(AUTHORITY) ? what.authority.slice(0, 2) : what.authority,
-        header: (name) => (notKept.includes(name) ? undefined : what.header(name)),
+        ...view,
+        path: notKept.includes(PATH) ? view.path.slice(0, 3) : view.path,
+        authority: notKept.includes(AUTHORITY) ? view.authority.slice(0, 2) : view.authority,
+        header: (name) => (notKept.includes(name) ? undefined : view.header(name)),
       };
 
 function afterChanges(specs: Policies, changes: ReturnType<typeof explain>["admit"]): Policies {

@@ -45,19 +45,19 @@ function headOf(text: string): RequestHead {
 }
 
 describe("a CheckRequest", () => {
-  const check = (text: string, room = 65_536, body?: CheckedBody) => {
-    const bytes = new Uint8Array(room);
+  const check = (text: string, capacity = 65_536, body?: CheckedBody) => {
+    const bytes = new Uint8Array(capacity);
     const peer = { address: "10.0.0.1", port: 41_000, identity: "spiffe://mesh/ns/a/sa/b" };
     const destination = { address: "fd00::1", port: 8080, identity: undefined };
     const head = headOf(text);
-    const asked = {
+    const input = {
       ...{ head, target: head.target, fields: fieldsOf(head) },
       source: peer,
       destination,
       wallMs: 1_766_500_000_250,
       body,
     };
-    const at = writeCheckRequest(asked, bytes, 0, room);
+    const at = writeCheckRequest(input, bytes, 0, capacity);
     return at < 0
       ? undefined
       : CheckRequest.toObject(CheckRequest.decode(bytes.subarray(at)), { longs: Number });
@@ -131,7 +131,7 @@ describe("a CheckRequest", () => {
   test("is not written where it has no room", () => {
     const text = `GET / HTTP/1.1\r\nhost: a\r\nx: ${"y".repeat(500)}\r\n\r\n`;
     expect(check(text, 400)).toBeUndefined();
-    for (let room = 600; room < 800; room++) check(text, room); // never half
+    for (let capacity = 600; capacity < 800; capacity++) check(text, capacity); // never half
   });
 });
 
@@ -215,8 +215,8 @@ describe("a CheckResponse", () => {
       { ok_response: { query_parameters_to_remove: new Array(300).fill("a") } },
       { ok_response: { headers: Array.from({ length: 300 }, () => header("x", "1")) } },
     ].map((message) => {
-      const answer = read(message);
-      return answer.ok ? "passed" : answer.error;
+      const result = read(message);
+      return result.ok ? "passed" : result.error;
     });
     expect(reasons).toEqual([
       "is empty",

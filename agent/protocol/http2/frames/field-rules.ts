@@ -5,33 +5,33 @@ import { FIELD_VALUE, isName, LOWER, METHOD, QUERY, TARGET, TOKEN } from "../../
 import type { FieldList } from "../hpack/field-list.ts";
 import { CODE } from "./frame.ts";
 
-const word = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
+const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 
-const CONTENT_LENGTH = word("content-length");
-const CONTENT_TYPE = word("content-type");
-const TRAILER = word("trailer");
-const GRPC = word("application/grpc");
-export const COOKIE = word("cookie");
-const HOST = word("host");
-const TE = word("te");
-const TRAILERS = word("trailers");
-const HEAD = word("HEAD");
-const CONNECT = word("CONNECT");
-const METHOD_FIELD = word(":method");
-const SCHEME_FIELD = word(":scheme");
-const PATH_FIELD = word(":path");
-const AUTHORITY_FIELD = word(":authority");
-const STATUS_FIELD = word(":status");
-const PROTOCOL_FIELD = word(":protocol");
-const WEBSOCKET = word("websocket");
+const CONTENT_LENGTH = ascii("content-length");
+const CONTENT_TYPE = ascii("content-type");
+const TRAILER = ascii("trailer");
+const GRPC = ascii("application/grpc");
+export const COOKIE = ascii("cookie");
+const HOST = ascii("host");
+const TE = ascii("te");
+const TRAILERS = ascii("trailers");
+const HEAD = ascii("HEAD");
+const CONNECT = ascii("CONNECT");
+const METHOD_FIELD = ascii(":method");
+const SCHEME_FIELD = ascii(":scheme");
+const PATH_FIELD = ascii(":path");
+const AUTHORITY_FIELD = ascii(":authority");
+const STATUS_FIELD = ascii(":status");
+const PROTOCOL_FIELD = ascii(":protocol");
+const WEBSOCKET = ascii("websocket");
 /** RFC 9113 8.2.2. */
-const OF_THE_CONNECTION = [
+const CONNECTION_FIELDS = [
   "connection",
   "keep-alive",
   "proxy-connection",
   "transfer-encoding",
   "upgrade",
-].map(word);
+].map(ascii);
 
 const COLON = 58;
 const SLASH = 47;
@@ -54,7 +54,7 @@ export type Malformed =
   | "protocol_unsupported";
 
 /** What is wrong with a stream's frame; also what it is counted as. */
-export type Mistake =
+export type StreamError =
   | Malformed
   | "flow_control"
   | "stream_closed"
@@ -66,8 +66,8 @@ export type Mistake =
   | "fields_too_long";
 
 /** By which its stream is reset. */
-export function codeOf(wrong: Mistake): number {
-  switch (wrong) {
+export function codeOf(error: StreamError): number {
+  switch (error) {
     case "flow_control":
       return CODE.flowControlError;
     case "stream_closed":
@@ -239,7 +239,7 @@ function namesConnection(fields: FieldList, from: number): boolean {
   for (let i = from; i < fields.count; i++) {
     const length = fields.nameEnd(i) - fields.nameStart(i);
     if (length !== 7 && length !== 10 && length < 16) continue;
-    for (const name of OF_THE_CONNECTION) if (fields.isNamed(i, name)) return true;
+    for (const name of CONNECTION_FIELDS) if (fields.isNamed(i, name)) return true;
   }
   return false;
 }

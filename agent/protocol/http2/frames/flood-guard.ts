@@ -58,7 +58,7 @@ export class FloodGuard {
   }
 
   /** Something of use went one way or the other. */
-  moved(): void {
+  onProgress(): void {
     this.#idleFrames.earn(EARNED);
   }
 }

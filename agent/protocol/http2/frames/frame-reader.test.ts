@@ -10,16 +10,16 @@ const frame = fc.record({
   length: fc.oneof(fc.integer({ min: 0, max: 40 }), fc.constant(FRAME_BYTES_MAX)),
 });
 
-function readerOf(told: unknown[]): FrameReader {
+function readerOf(events: unknown[]): FrameReader {
   return new FrameReader({
     onFrame: ({ kind, flags, stream, length }, bytes, start, end, isLast) => {
       expect(end - start).toBe(length);
       for (let i = start; i < end; i++)
         if (bytes[i] !== (i - start) % 251) throw new Error("moved");
       if (isLast && end !== bytes.length) throw new Error("something lies behind it");
-      told.push({ kind, flags, stream, length });
+      events.push({ kind, flags, stream, length });
     },
-    onTooLong: ({ length }) => told.push(`too long: ${length}`),
+    onTooLong: ({ length }) => events.push(`too long: ${length}`),
   });
 }
 
@@ -40,14 +40,14 @@ test("frames are the same however the bytes were cut", () => {
           all.set(part, at);
           at += part.length;
         }
-        const told: unknown[] = [];
-        const reader = readerOf(told);
+        const events: unknown[] = [];
+        const reader = readerOf(events);
         for (let start = 0, i = 0; start < all.length; i++) {
           const end = Math.min(all.length, start + (cuts[i % cuts.length] ?? 1));
           reader.read(all.slice(start, end), 0, end - start);
           start = end;
         }
-        expect(told).toEqual(frames);
+        expect(events).toEqual(frames);
         expect([reader.isWithinFrame, reader.frames]).toEqual([false, frames.length]);
       },
     ),
@@ -56,18 +56,18 @@ test("frames are the same however the bytes were cut", () => {
 });
 
 test("a frame longer than we take is told by its header, and nothing behind it is read", () => {
-  const told: unknown[] = [];
+  const events: unknown[] = [];
   const bytes = new Uint8Array(40);
   writeFrameHeader(bytes, 0, FRAME_BYTES_MAX + 1, 0, 0, 1);
-  readerOf(told).read(bytes, 0, bytes.length);
-  expect(told).toEqual([`too long: ${FRAME_BYTES_MAX + 1}`]);
+  readerOf(events).read(bytes, 0, bytes.length);
+  expect(events).toEqual([`too long: ${FRAME_BYTES_MAX + 1}`]);
 });
 
 test("the reserved bit before a stream's number is ignored", () => {
-  const told: { stream: number }[] = [];
+  const events: { stream: number }[] = [];
   const bytes = new Uint8Array(9);
   writeFrameHeader(bytes, 0, 0, 6, 0, 5);
   bytes[5] = 0x80;
-  readerOf(told).read(bytes, 0, 9);
-  expect(told[0]?.stream).toBe(5);
+  readerOf(events).read(bytes, 0, 9);
+  expect(events[0]?.stream).toBe(5);
 });

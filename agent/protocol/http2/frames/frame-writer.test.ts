@@ -8,11 +8,11 @@ import { WriteBuffers } from "./write-buffers.ts";
 
 /** Takes as much as it is let, and keeps copies. */
 class Peer {
-  readonly taken: Uint8Array[] = [];
+  readonly written: Uint8Array[] = [];
   takes = Number.POSITIVE_INFINITY;
   write(bytes: Uint8Array, start: number, end: number): number {
     const until = Math.min(end, start + this.takes);
-    this.taken.push(bytes.slice(start, until));
+    this.written.push(bytes.slice(start, until));
     return until - start;
   }
   get stream(): Stream {
@@ -27,7 +27,7 @@ class Peer {
       },
       onTooLong: () => found.push("too long"),
     });
-    for (const bytes of this.taken) reader.read(bytes, 0, bytes.length);
+    for (const bytes of this.written) reader.read(bytes, 0, bytes.length);
     return found;
   }
 }
@@ -44,7 +44,7 @@ class CountingBuffers extends WriteBuffers {
   }
 }
 
-function writerTo(peer: Peer, buffers: WriteBuffers): { writer: FrameWriter; turn(): void } {
+function writerTo(peer: Peer, buffers: WriteBuffers): { writer: FrameWriter; runTasks(): void } {
   const tasks: (() => void)[] = [];
   const fail = (): never => {
     throw new Error("overflow");
@@ -57,7 +57,7 @@ function writerTo(peer: Peer, buffers: WriteBuffers): { writer: FrameWriter; tur
   writer.open(peer.stream);
   return {
     writer,
-    turn: () => {
+    runTasks: () => {
       for (const task of tasks.splice(0)) task();
     },
   };
@@ -68,7 +68,7 @@ test("frames of two connections that share buffers leave whole and in order, how
   const buffers = new WriteBuffers();
   const peers = [new Peer(), new Peer()];
   const ends = peers.map((peer) => writerTo(peer, buffers));
-  const said: string[][] = [[], []];
+  const sent: string[][] = [[], []];
   const content = new Uint8Array(30_000);
   for (let at = 0; at < 400; at++) {
     const one = at % 2;
@@ -80,29 +80,29 @@ test("frames of two connections that share buffers leave whole and in order, how
     if (length > 0) {
       content.fill(at % 251, 0, length);
       end.writer.data(at + 1, content, 0, length, false);
-      said[one]?.push(`${at + 1} ${at % 251} ${length}`);
+      sent[one]?.push(`${at + 1} ${at % 251} ${length}`);
     }
-    if (random.unit() < 0.5) end.turn();
+    if (random.unit() < 0.5) end.runTasks();
     else end.writer.flush();
   }
   for (const [i, peer] of peers.entries()) {
     peer.takes = Number.POSITIVE_INFINITY;
     ends[i]?.writer.flush();
-    expect(peer.frames).toEqual(said[i] ?? []);
+    expect(peer.frames).toEqual(sent[i] ?? []);
   }
 });
 
 test("a connection that has nothing to say, or little that is not taken, holds no buffer of the thread's", () => {
   const buffers = new CountingBuffers();
   const peer = new Peer();
-  const { writer, turn } = writerTo(peer, buffers);
+  const { writer, runTasks } = writerTo(peer, buffers);
   writer.data(1, new Uint8Array(100), 0, 100, true);
   expect(buffers.lent).toBe(1);
-  turn();
+  runTasks();
   expect(buffers.lent).toBe(0);
   peer.takes = 50;
   writer.data(3, new Uint8Array(100).fill(3), 0, 100, true);
-  turn();
+  runTasks();
   expect(buffers.lent).toBe(0);
   peer.takes = 1_000;
   writer.flush();

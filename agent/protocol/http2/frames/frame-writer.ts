@@ -59,7 +59,7 @@ export class FrameWriter {
 
   stop(): void {
     this.#isOver = true;
-    this.#letGo();
+    this.#releaseBuffer();
   }
 
   /** How many bytes of content may be sent now. */
@@ -168,7 +168,7 @@ export class FrameWriter {
     this.#deps.buffers.give(before);
   }
 
-  #letGo(): void {
+  #releaseBuffer(): void {
     this.#deps.buffers.give(this.bytes);
     this.bytes = NO_BYTES;
     this.#start = 0;
@@ -192,7 +192,7 @@ export class FrameWriter {
       this.#compact();
       return;
     }
-    this.#letGo();
+    this.#releaseBuffer();
   }
 
   #compact(): void {

@@ -4,13 +4,13 @@ export const FRAME_HEADER_BYTES = 9;
 /** What we take, and what a peer takes that never said otherwise (RFC 9113 6.5.2). */
 export const FRAME_BYTES_MAX = 16_384;
 /** Flow-control windows at the beginning, and the most that one can be (RFC 9113 6.9). */
-export const WINDOW_AT_FIRST = 65_535;
+export const INITIAL_WINDOW = 65_535;
 export const WINDOW_MAX = 0x7fff_ffff;
 export const STREAM_ID_MAX = 0x7fff_ffff;
 
-const word = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
+const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 /** What a client says first, RFC 9113 3.4. */
-export const PREFACE = word("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+export const PREFACE = ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 
 export const FRAME = {
   data: 0,

@@ -1,14 +1,14 @@
 // What the peer said in SETTINGS, RFC 9113 6.5.2 and RFC 8441 3.
-import { CODE, FRAME_BYTES_MAX, readWord, SETTING, WINDOW_AT_FIRST, WINDOW_MAX } from "./frame.ts";
+import { CODE, FRAME_BYTES_MAX, INITIAL_WINDOW, readWord, SETTING, WINDOW_MAX } from "./frame.ts";
 
 /** Until it says: RFC 9113 5.1.2 recommends no fewer. */
-const STREAMS_AT_FIRST = 100;
+const INITIAL_STREAMS_MAX = 100;
 const FRAME_BYTES_LIMIT = 16_777_215;
 
 export class PeerSettings {
-  initialWindow = WINDOW_AT_FIRST;
+  initialWindow = INITIAL_WINDOW;
   /** Streams it lets us have open at once. */
-  streamsMax = STREAMS_AT_FIRST;
+  streamsMax = INITIAL_STREAMS_MAX;
   /** It takes requests that become tunnels. */
   offersTunnels = false;
   /** The last frame said how large a table of ours may be. */

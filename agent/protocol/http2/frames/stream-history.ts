@@ -39,7 +39,7 @@ export class StreamHistory {
   }
 
   /** Its peer could not know that it is over. */
-  mayHearLate(id: number): boolean {
+  allowsLateFrames(id: number): boolean {
     return this.#reset.has(id) || id <= this.#forgottenResets;
   }
 }

@@ -4,8 +4,8 @@ import { copy } from "./copy.ts";
 import { DynamicTable } from "./dynamic-table.ts";
 import type { FieldList } from "./field-list.ts";
 import { decodeHuffman } from "./huffman.ts";
-import { ENTERED_MAX, type KnownEntries } from "./known-entries.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
+import { ENTERED_MAX, type SavedInsertions } from "./saved-insertions.ts";
 import { STATIC_FIELDS } from "./static-table.ts";
 
 /** SETTINGS_HEADER_TABLE_SIZE as it is when nobody says otherwise; we do not. */
@@ -117,7 +117,7 @@ export class HpackDecoder {
   }
 
   /** Keeps what the block decoded last, to `list`, did to the table. False: what it means hangs on the table, or it entered too much. */
-  keepEntered(list: FieldList, entries: KnownEntries): boolean {
+  saveInsertions(list: FieldList, entries: SavedInsertions): boolean {
     if (this.#usesTable || this.#enteredCount > ENTERED_MAX) return false;
     entries.clear();
     for (let i = 0; i < this.#enteredCount; i++) {
@@ -129,7 +129,7 @@ export class HpackDecoder {
   }
 
   /** Does to the table what keepEntered() kept. */
-  enter(entries: KnownEntries): void {
+  replayInsertions(entries: SavedInsertions): void {
     const { bytes, at, count } = entries;
     for (let i = 0; i < count * OFFSETS; i += OFFSETS)
       this.#table.insert(bytes, at[i] as number, at[i + 1] as number, at[i + 2] as number);

@@ -41,7 +41,7 @@ export class DynamicTable implements PackedFields {
   resize(sizeMax: number): void {
     this.revision++;
     this.#sizeMax = sizeMax;
-    this.#makeRoom(0);
+    this.#evictFor(0);
   }
 
   /** An entry larger than the table empties it, RFC 7541 4.4. Keeps copies. */
@@ -50,7 +50,7 @@ export class DynamicTable implements PackedFields {
     const length = valueEnd - start;
     const size = length + ENTRY_OVERHEAD;
     const fits = size <= this.#sizeMax;
-    this.#makeRoom(fits ? size : this.#sizeMax);
+    this.#evictFor(fits ? size : this.#sizeMax);
     if (!fits) return;
     this.#size += size;
     if (this.#next + OFFSETS > this.at.length) this.#moveOffsets();
@@ -69,7 +69,7 @@ export class DynamicTable implements PackedFields {
     return this.#next > this.#oldest ? (this.at[this.#next - 1] as number) : 0;
   }
 
-  #makeRoom(bytes: number): void {
+  #evictFor(bytes: number): void {
     while (this.#size + bytes > this.#sizeMax && this.#next > this.#oldest) {
       const length = (this.at[this.#oldest + 2] as number) - (this.at[this.#oldest] as number);
       this.#size -= length + ENTRY_OVERHEAD;

@@ -112,7 +112,7 @@ export function decodeHuffman(
   let at = to;
   for (let p = start; p < end; p++) {
     const byte = bytes[p] as number;
-    for (let half = byte >> 4, turn = 0; turn < 2; half = byte & 15, turn++) {
+    for (let half = byte >> 4, nibbles = 0; nibbles < 2; half = byte & 15, nibbles++) {
       const move = moves[state * 16 + half] as number;
       if (move < 0) return -1;
       state = move & (HAS_SYMBOL - 1);

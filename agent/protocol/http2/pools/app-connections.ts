@@ -12,7 +12,7 @@ import type { Http2Deps } from "../thread-state.ts";
 import { ClientPool } from "./client-pool.ts";
 
 /** `idleMs`: a request that was cut short takes its lane with it. */
-const POOL = { lanesPerConnection: 100, connectionsMax: 8, idleMs: 1_000 };
+const POOL = { vconnsPerConnection: 100, connectionsMax: 8, idleMs: 1_000 };
 
 export class AppConnections implements Network {
   readonly scratch: Scratch;
@@ -26,9 +26,9 @@ export class AppConnections implements Network {
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
-    if (target.is !== "plain" || target.speaks !== "http2")
+    if (target.is !== "plain" || target.wireProtocol !== "http2")
       return this.#network.dial(target, handler);
-    const { address, port, from, tls, http2, greeting } = target;
+    const { address, port, from, tls, http2, preamble: greeting } = target;
     const terms = tls === undefined && http2 === undefined ? "" : JSON.stringify([tls, http2]);
     return this.#pool
       .connectionFor(
@@ -38,7 +38,7 @@ export class AppConnections implements Network {
             target,
             greeting === undefined || tls !== undefined
               ? connection
-              : new Greeted(greeting, connection),
+              : new PreambleWriter(greeting, connection),
           ),
         http2,
       )
@@ -47,7 +47,7 @@ export class AppConnections implements Network {
 }
 
 /** Says something before a connection's own first bytes. A socket that has just connected has room for it. */
-class Greeted implements StreamHandler {
+class PreambleWriter implements StreamHandler {
   readonly #greeting: Uint8Array;
   readonly #next: StreamHandler;
   readonly onData = IGNORE.onData;

@@ -1,11 +1,11 @@
 // Few connections to each of many peers, of which each carries many lanes.
-import type { Http2Terms, Stream } from "../../../base/net/net.ts";
-import { ClientConnection, type ClientEvents, type ClientTerms } from "../client-connection.ts";
+import type { Http2Options, Stream } from "../../../base/net/net.ts";
+import { ClientConnection, type ClientEvents, type ClientOptions } from "../client-connection.ts";
 import type { Http2Deps } from "../thread-state.ts";
 
-export interface ClientPoolConfig extends ClientTerms {
+export interface ClientPoolConfig extends ClientOptions {
   /** Lanes on a connection before another is dialled beside it; up to `connectionsMax`, then evenly. */
-  readonly lanesPerConnection: number;
+  readonly vconnsPerConnection: number;
   readonly connectionsMax: number;
   /** Without a lane, a connection is kept so long. */
   readonly idleMs: number;
@@ -25,7 +25,7 @@ export class ClientPool {
   connectionFor(
     key: string,
     dial: (connection: ClientConnection) => Stream,
-    terms: Http2Terms = {},
+    settings: Http2Options = {},
   ): ClientConnection {
     let dialled = this.#dialled.get(key);
     if (dialled === undefined) {
@@ -34,14 +34,14 @@ export class ClientPool {
     }
     let least: ClientConnection | undefined;
     for (const one of dialled) {
-      if (least === undefined || one.laneCount < least.laneCount) least = one;
+      if (least === undefined || one.vconnCount < least.vconnCount) least = one;
     }
-    const { lanesPerConnection, connectionsMax } = this.#config;
-    const lanes = least?.laneCount ?? 0;
-    const isFull = terms.streamsMax !== undefined && lanes >= terms.streamsMax;
-    const isCrowded = lanes >= lanesPerConnection && dialled.length < connectionsMax;
-    if (least !== undefined && !isFull && !isCrowded) return least;
-    return this.#dial(key, dial, dialled, terms);
+    const { vconnsPerConnection, connectionsMax } = this.#config;
+    const vconns = least?.vconnCount ?? 0;
+    const isFull = settings.streamsMax !== undefined && vconns >= settings.streamsMax;
+    const isBusy = vconns >= vconnsPerConnection && dialled.length < connectionsMax;
+    if (least !== undefined && !isFull && !isBusy) return least;
+    return this.#dial(key, dial, dialled, settings);
   }
 
   /** New lanes of such keys are on new connections; the old ones end with their last. */
@@ -57,7 +57,7 @@ export class ClientPool {
     key: string,
     dial: (connection: ClientConnection) => Stream,
     dialled: ClientConnection[],
-    { pingEveryMs, pongWithinMs = 0 }: Http2Terms,
+    { pingEveryMs, pongWithinMs = 0 }: Http2Options,
   ): ClientConnection {
     const leave = (connection: ClientConnection): void => {
       const at = dialled.indexOf(connection);
@@ -83,7 +83,7 @@ export class ClientPool {
 }
 
 function endIfEmpty(connection: ClientConnection): void {
-  if (connection.laneCount > 0) return;
+  if (connection.vconnCount > 0) return;
   if (connection.isConnecting) connection.cut();
   else connection.end();
 }

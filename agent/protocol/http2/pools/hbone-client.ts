@@ -4,11 +4,11 @@ import { bytesOf } from "../../../base/bytes.ts";
 import type { CloseReason, StreamHandler } from "../../../base/net/net.ts";
 import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
 import type { ClientConnection } from "../client-connection.ts";
-import { type Mistake, readResponseFields } from "../frames/field-rules.ts";
+import { readResponseFields, type StreamError } from "../frames/field-rules.ts";
 import { CODE } from "../frames/frame.ts";
 import { fieldBytesMax, writeNamed } from "../hpack/encoder.ts";
 import type { FieldList } from "../hpack/field-list.ts";
-import { Lane, UNTIL_ITS_END } from "../virtual-connection.ts";
+import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
 
 const CONNECT = bytesOf("CONNECT");
 const AUTHORITY_INDEX = 1;
@@ -18,14 +18,14 @@ const DENIED = "tunnel_denied";
 const NOT_FOUND = "tunnel_not_found";
 const UNAVAILABLE = "tunnel_unavailable";
 const REFUSED = "tunnel_refused";
-const WORDS: ReadonlyMap<number, string> = new Map([
+const CODE_BY_STATUS: ReadonlyMap<number, string> = new Map([
   [401, DENIED],
   [403, DENIED],
   [404, NOT_FOUND],
   [503, UNAVAILABLE],
 ]);
 
-export class DialledTunnel extends Lane {
+export class DialledTunnel extends VirtualConnection {
   readonly #authority: Uint8Array;
   #isOpening = true;
 
@@ -42,11 +42,11 @@ export class DialledTunnel extends Lane {
     if (!this.#isOpening || this.streamId !== 0) return;
     const { wire } = this;
     if (wire.isRetiring) this.cut(CODE.cancel, undefined, "ECONNRESET");
-    else if (wire.canSend && wire.mayOpen) this.#ask();
+    else if (wire.canSend && wire.mayOpen) this.#sendConnect();
     else wire.wait(this); // for a stream more, or room
   }
 
-  #ask(): void {
+  #sendConnect(): void {
     const { wire } = this;
     const authority = this.#authority;
     this.begin(wire.open(this));
@@ -69,18 +69,19 @@ export class DialledTunnel extends Lane {
     this.opened();
   }
 
-  override receiveFields(fields: FieldList, isLast: boolean): Mistake | undefined {
+  override receiveFields(fields: FieldList, isLast: boolean): StreamError | undefined {
     if (this.receiving !== "head") return "fields_in_tunnel";
     const { facts } = this.wire.deps;
     const malformed = readResponseFields(fields, facts);
     if (malformed !== undefined) return malformed;
     if (facts.status < 200) return isLast ? "pseudo_field" : undefined;
-    if (facts.status >= 300) this.cut(CODE.cancel, undefined, WORDS.get(facts.status) ?? REFUSED);
-    else this.#stands(isLast);
+    if (facts.status >= 300)
+      this.cut(CODE.cancel, undefined, CODE_BY_STATUS.get(facts.status) ?? REFUSED);
+    else this.#onEstablished(isLast);
     return undefined;
   }
 
-  #stands(isLast: boolean): void {
+  #onEstablished(isLast: boolean): void {
     this.#isOpening = false;
     this.isAlive = true;
     this.tunnel = "open";
@@ -88,7 +89,7 @@ export class DialledTunnel extends Lane {
     this.beginContent("tunnel", 0);
     if (isLast) this.receiving = "done";
     this.handler.onOpen(this);
-    if (isLast) this.shown.end();
+    if (isLast) this.input.end();
   }
 
   override close(): void {

@@ -15,7 +15,7 @@ import { ClientPool } from "./client-pool.ts";
 import { DialledTunnel } from "./hbone-client.ts";
 
 const POOL = {
-  lanesPerConnection: 100,
+  vconnsPerConnection: 100,
   connectionsMax: 8,
   idleMs: 60_000,
   windows: TUNNEL_WINDOWS,
@@ -26,7 +26,7 @@ const POOL = {
   ],
 } as const;
 
-export class TunnelDials implements Network {
+export class HboneDialer implements Network {
   readonly scratch: Scratch;
   readonly #network: Network;
   readonly #pool: ClientPool;

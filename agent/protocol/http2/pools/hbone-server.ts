@@ -7,7 +7,7 @@ import { CODE, SETTING } from "../frames/frame.ts";
 import type { FieldList } from "../hpack/field-list.ts";
 import { ServerConnection, type ServerEvents, STREAMS_MAX } from "../server-connection.ts";
 import type { Http2Deps } from "../thread-state.ts";
-import { TunnelLane } from "./hbone-stream.ts";
+import { AcceptedTunnel } from "./hbone-stream.ts";
 
 /** Fields of one request (`baggage`, `forwarded`, `traceparent`: nothing that we believe), as RFC 9113 6.5.2 counts them. */
 const FIELD_BYTES_MAX = 16_384;
@@ -24,14 +24,14 @@ const IGNORE = { onOpen() {}, onData() {}, onWritable() {}, onEnd() {}, onClose(
 
 export class TunnelServer extends ServerConnection {
   readonly #events: ServerEvents;
-  readonly #onTunnel: (lane: TunnelLane) => void;
+  readonly #onTunnel: (tunnel: AcceptedTunnel) => void;
 
   /** `onTunnel` opens the lane, or closes it, then or later. */
   constructor(
     deps: Http2Deps,
     events: ServerEvents,
     stream: Stream,
-    onTunnel: (lane: TunnelLane) => void,
+    onTunnel: (tunnel: AcceptedTunnel) => void,
   ) {
     super(deps, events, stream, SETTINGS, TUNNEL_WINDOWS);
     this.#events = events;
@@ -43,22 +43,22 @@ export class TunnelServer extends ServerConnection {
     const malformed = readRequestFields(fields, facts);
     if (malformed !== undefined && malformed !== "protocol_unsupported")
       this.refuseStream(id, CODE.protocolError, malformed);
-    else if (sizeOf(fields) > FIELD_BYTES_MAX) this.answer(id, FIELDS_TOO_LONG, "fields_too_long");
+    else if (sizeOf(fields) > FIELD_BYTES_MAX) this.respond(id, FIELDS_TOO_LONG, "fields_too_long");
     // An extended CONNECT too, which was not offered.
-    else if (!facts.isConnect) this.answer(id, BAD_REQUEST, "no_connect");
+    else if (!facts.isConnect) this.respond(id, BAD_REQUEST, "no_connect");
     else if (facts.contentLength >= 0) this.refuseStream(id, CODE.protocolError, "content_length");
-    else this.#ask(id, isLast, textOf(fields, facts.authority));
+    else this.#acceptTunnel(id, isLast, textOf(fields, facts.authority));
   }
 
-  #ask(id: number, isLast: boolean, authority: string): void {
-    const lane = new TunnelLane(this, IGNORE, authority, this.stream?.mesh);
-    if (!this.#events.onLane(lane)) {
+  #acceptTunnel(id: number, isLast: boolean, authority: string): void {
+    const tunnel = new AcceptedTunnel(this, IGNORE, authority, this.stream?.mesh);
+    if (!this.#events.onVirtualConnection(tunnel)) {
       this.refuseStream(id, CODE.refusedStream, "connections_max");
       return;
     }
-    this.adopt(id, lane);
-    lane.ask(id, isLast);
-    this.#onTunnel(lane);
+    this.adopt(id, tunnel);
+    tunnel.start(id, isLast);
+    this.#onTunnel(tunnel);
   }
 }
 

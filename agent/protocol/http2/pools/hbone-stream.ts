@@ -2,17 +2,17 @@
 import type { MeshPeer, StreamHandler } from "../../../base/net/net.ts";
 import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
 import type { Http2Connection } from "../connection.ts";
-import type { Mistake } from "../frames/field-rules.ts";
+import type { StreamError } from "../frames/field-rules.ts";
 import { CODE } from "../frames/frame.ts";
 import { writeStatus } from "../from-http1.ts";
-import { Lane, UNTIL_ITS_END } from "../virtual-connection.ts";
+import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
 
 const OK = 200;
 const UNAVAILABLE = 503;
 /** Of a status alone. */
 const BLOCK_BYTES_MAX = 16;
 
-export class TunnelLane extends Lane {
+export class AcceptedTunnel extends VirtualConnection {
   /** Whom the tunnel is to, as its client wrote it. */
   readonly authority: string;
   override readonly mesh: MeshPeer | undefined;
@@ -32,13 +32,13 @@ export class TunnelLane extends Lane {
   }
 
   /** Its stream; `isLast`: its client says nothing in the tunnel. What comes meanwhile waits until it stands. */
-  ask(id: number, isLast: boolean): void {
+  start(id: number, isLast: boolean): void {
     this.begin(id);
     this.tunnel = "asked";
     this.beginContent("tunnel", 0);
     if (!isLast) return;
     this.receiving = "done";
-    this.shown.end();
+    this.input.end();
   }
 
   /** The tunnel stands. */
@@ -47,11 +47,11 @@ export class TunnelLane extends Lane {
     this.tunnel = "open";
     this.body.begin(UNTIL_ITS_END);
     this.sending = "body";
-    this.#say(OK, false);
-    this.shown.stands();
+    this.#sendStatus(OK, false);
+    this.input.onTunnelOpen();
   }
 
-  #say(status: number, isLast: boolean): void {
+  #sendStatus(status: number, isLast: boolean): void {
     const at = this.wire.beginBlock(BLOCK_BYTES_MAX);
     const { out } = this.wire;
     out.endBlock(this.streamId, writeStatus(out.bytes, at, status), isLast);
@@ -59,7 +59,7 @@ export class TunnelLane extends Lane {
 
   #refuse(): void {
     if (this.streamId === 0 || this.tunnel !== "asked") return;
-    this.#say(this.refusal, true);
+    this.#sendStatus(this.refusal, true);
     this.sending = "done";
     if (this.receiving !== "done") this.wire.resetStream(this.streamId, CODE.noError);
     this.finish();
@@ -68,11 +68,11 @@ export class TunnelLane extends Lane {
   /** As of a TCP connection: the peer gets all that was written, and the end behind it. */
   override close(): void {
     this.#refuse();
-    if (this.tunnel === "open") this.#endInOrder();
+    if (this.tunnel === "open") this.#closeGracefully();
     super.close();
   }
 
-  #endInOrder(): void {
+  #closeGracefully(): void {
     this.endWrite();
     if (this.streamId === 0 || this.sending !== "done") return;
     this.wire.resetStream(this.streamId, CODE.noError); // the peer may go on, and nobody listens
@@ -84,7 +84,7 @@ export class TunnelLane extends Lane {
     super.reset();
   }
 
-  override receiveFields(): Mistake | undefined {
+  override receiveFields(): StreamError | undefined {
     return "fields_in_tunnel";
   }
 

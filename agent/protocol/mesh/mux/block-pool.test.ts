@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { HeldBlocks } from "./block-pool.ts";
+import { BlockPool } from "./block-pool.ts";
 import { PAYLOAD_BYTES_MAX } from "./frame.ts";
 
 const BYTES = new Uint8Array(PAYLOAD_BYTES_MAX + 100).map((_, i) => i);
 
 test("a piece is a copy of its bytes, and a large one lies in a block that was given back", () => {
-  const blocks = new HeldBlocks();
+  const blocks = new BlockPool();
   const first = blocks.copy(BYTES, 10, 10 + 9_000);
   expect(first.bytes.subarray(first.start, first.end)).toEqual(BYTES.subarray(10, 9_010));
   blocks.give(first);
@@ -16,7 +16,7 @@ test("a piece is a copy of its bytes, and a large one lies in a block that was g
 });
 
 test("a small piece weighs no more than its bytes", () => {
-  const blocks = new HeldBlocks();
+  const blocks = new BlockPool();
   const piece = blocks.copy(BYTES, 7, 8);
   expect(piece.bytes).toEqual(BYTES.slice(7, 8));
   blocks.give(piece);
@@ -25,7 +25,7 @@ test("a small piece weighs no more than its bytes", () => {
 });
 
 test("a thread on which nothing happens keeps none", () => {
-  const blocks = new HeldBlocks();
+  const blocks = new BlockPool();
   const piece = blocks.copy(BYTES, 0, 9_000);
   blocks.give(piece);
   blocks.release();

@@ -7,18 +7,18 @@ const BLOCK_FROM = PAYLOAD_BYTES_MAX / 2;
 /** 4 MiB. What comes back beyond is left to the collector. */
 const FREE_MAX = 256;
 
-export interface HeldPiece {
+export interface PooledChunk {
   readonly bytes: Uint8Array;
   start: number;
   readonly end: number;
 }
 
 /** Of one thread. */
-export class HeldBlocks {
+export class BlockPool {
   readonly #free: Uint8Array[] = [];
 
   /** A copy of at most PAYLOAD_BYTES_MAX bytes; give it back once it was shown or is to be forgotten. */
-  copy(bytes: Uint8Array, start: number, end: number): HeldPiece {
+  copy(bytes: Uint8Array, start: number, end: number): PooledChunk {
     const length = end - start;
     if (length < BLOCK_FROM) return { bytes: bytes.slice(start, end), start: 0, end: length };
     const block = this.#free.pop() ?? new Uint8Array(PAYLOAD_BYTES_MAX);
@@ -32,7 +32,7 @@ export class HeldBlocks {
   }
 
   /** Once for each piece: another stream may hold its bytes the next moment. */
-  give({ bytes }: HeldPiece): void {
+  give({ bytes }: PooledChunk): void {
     if (bytes.length === PAYLOAD_BYTES_MAX && this.#free.length < FREE_MAX) this.#free.push(bytes);
   }
 }

@@ -57,12 +57,12 @@ export class FrameReader {
     const wanted = this.#payloadLeft > 0 ? this.#payloadLeft : FRAME_HEADER_BYTES;
     if (this.#partialBytes === 0 && end - at >= wanted)
       return this.#whole(bytes, at) ? at + wanted : -1;
-    const taken = this.#gather(bytes, at, end, wanted);
+    const count = this.#gather(bytes, at, end, wanted);
     if (this.#partialBytes === wanted) {
       this.#partialBytes = 0;
       if (!this.#whole(this.#partial, 0)) return -1;
     }
-    return at + taken;
+    return at + count;
   }
 
   #gather(bytes: Uint8Array, at: number, end: number, wanted: number): number {

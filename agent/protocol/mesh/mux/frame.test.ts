@@ -79,14 +79,14 @@ test("frames are the same however the bytes were cut", () => {
           writeFrameHeader(bytes, 0, frame);
           return [...bytes];
         });
-        const told: string[] = [];
+        const events: string[] = [];
         let payload = 0;
         const reader = new FrameReader({
-          onDataFrame: (id, length) => told.push(`data ${id} ${length}`),
+          onDataFrame: (id, length) => events.push(`data ${id} ${length}`),
           onPayload: (_bytes, start, end) => {
             payload += end - start;
           },
-          onFrame: ({ kind, stream: id }, given) => told.push(`${kind} ${id} ${given}`),
+          onFrame: ({ kind, stream: id }, given) => events.push(`${kind} ${id} ${given}`),
         });
         const bytes = Uint8Array.from(parts);
         for (let at = 0, i = 0; at < bytes.length; i++) {
@@ -102,7 +102,7 @@ test("frames are the same however the bytes were cut", () => {
           const given = frame.kind === FRAME.credit ? (frame.stream & 255) * 0x0101_0101 : 0;
           return `${frame.kind} ${frame.stream} ${given}`;
         });
-        expect(told).toEqual(expected);
+        expect(events).toEqual(expected);
         const sizes = frames.filter(({ kind }) => kind === FRAME.data).map(({ length }) => length);
         expect(payload).toBe(sizes.reduce((all, one) => all + one, 0));
       },

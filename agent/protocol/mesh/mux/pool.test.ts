@@ -23,7 +23,7 @@ test("many conversations at once come back whole, each its own, over a few conne
       w.clock.pass(60_000);
       expect(sizes.filter((one) => !one.isOver || one.foreign > 0 || one.reason)).toEqual([]);
       expect(sizes.every((one) => one.got > 0)).toBe(true);
-      expect(w.carriers.length).toBeLessThanOrEqual(4);
+      expect(w.sessions.length).toBeLessThanOrEqual(4);
     }),
     { numRuns: process.env["IRONMESH_TIER"] === "full" ? 60 : 6, examples: [[2147483645]] },
   );
@@ -85,7 +85,7 @@ test("another identity, target or set of peers never shares a connection", () =>
   w.client.dial({ ...TARGET, peers: ["spiffe://mesh/b", "spiffe://mesh/z"] }, quiet);
   w.client.dial(TARGET, quiet);
   w.clock.pass(100);
-  expect(w.carriers).toHaveLength(4);
+  expect(w.sessions).toHaveLength(4);
 });
 
 test("a stream that is not read stops its sender at the window, and delays no other", () => {
@@ -141,10 +141,10 @@ test("when the connection fails every stream is told, those not open yet as a di
   v.serve(() => {});
   const talks = [1, 2, 3].map((tag) => talk(v, tag, 10));
   v.clock.pass(100);
-  v.carriers[0]?.reset();
+  v.sessions[0]?.reset();
   v.clock.pass(100);
   expect(talks.map((one) => one.outcome.reason?.is)).toEqual(["failed", "failed", "failed"]);
-  expect(talks.map((one) => one.stream.isCarrierGone)).toEqual([true, true, true]);
+  expect(talks.map((one) => one.stream.isSessionGone)).toEqual([true, true, true]);
 });
 
 test("a stream that its peer resets says that the connection under it is still there", () => {
@@ -153,37 +153,37 @@ test("a stream that its peer resets says that the connection under it is still t
   const { outcome, stream } = talk(w, 1, 10);
   w.clock.pass(100);
   expect(outcome.reason?.is).toBe("failed");
-  expect(stream.isCarrierGone).toBe(false);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([true]);
+  expect(stream.isSessionGone).toBe(false);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([true]);
 });
 
 test("9112 9.8: a connection that ends has cut the streams that are open: they fail, however its end is told", () => {
-  const ways: ((carrier: Stream) => void)[] = [
-    (carrier) => carrier.endWrite(),
-    (carrier) => carrier.close(),
-    (carrier) => carrier.handler.onClose(carrier, { is: "ended" }),
+  const ways: ((session: Stream) => void)[] = [
+    (session) => session.endWrite(),
+    (session) => session.close(),
+    (session) => session.handler.onClose(session, { is: "ended" }),
   ];
   for (const end of ways) {
     const w = streamWorld(9);
-    const told: string[] = [];
+    const closeReason: string[] = [];
     w.serve((stream) => {
-      stream.handler = { ...quiet, onClose: (_s, reason) => told.push(reason.is) };
+      stream.handler = { ...quiet, onClose: (_s, reason) => closeReason.push(reason.is) };
     });
     const { outcome } = talk(w, 1, 10);
     w.clock.pass(100);
-    for (const carrier of w.carriers) end(carrier);
+    for (const session of w.sessions) end(session);
     w.clock.pass(100);
-    told.push(outcome.reason?.is ?? "nothing");
-    expect(told).not.toContain("ended");
-    expect(told).toContain("failed");
+    closeReason.push(outcome.reason?.is ?? "nothing");
+    expect(closeReason).not.toContain("ended");
+    expect(closeReason).toContain("failed");
   }
 });
 
 test("who dials again while its stream dies gets another connection", () => {
-  const { clock, client, carriers, serve } = streamWorld(41);
+  const { clock, client, sessions: carriers, serve } = streamWorld(41);
   serve(echo);
   let tries = 0;
-  const answers: string[] = [];
+  const responses: string[] = [];
   const talk = (): void => {
     tries++;
     client.dial(TARGET, {
@@ -193,18 +193,18 @@ test("who dials again while its stream dies gets another connection", () => {
         stream.write(bytes, 0, bytes.length);
       },
       onData: (_s, bytes, start, end) =>
-        answers.push(new TextDecoder().decode(bytes.slice(start, end))),
+        responses.push(new TextDecoder().decode(bytes.slice(start, end))),
       onClose: talk,
     });
   };
   talk();
   talk();
   clock.pass(100);
-  answers.length = 0;
+  responses.length = 0;
   carriers[0]?.reset();
   clock.pass(1_000);
   expect(tries).toBe(4);
-  expect(answers.join("")).toBe("try 4try 4");
+  expect(responses.join("")).toBe("try 4try 4");
   expect(carriers.length).toBe(2);
 });
 
@@ -214,13 +214,13 @@ test("nonsense, in whatever pieces, resets the connection and never throws", () 
     fc.property(fc.nat(), fc.array(piece, { maxLength: 40 }), (seed, pieces) => {
       const w = streamWorld(seed);
       w.serve(echo);
-      let told: CloseReason | undefined;
+      let closeReason: CloseReason | undefined;
       const raw = w.server.dial(
         { ...TARGET, alpn: "carrier" },
         {
           ...quiet,
           onClose(_s, reason) {
-            told = reason;
+            closeReason = reason;
           },
         },
       );
@@ -229,11 +229,11 @@ test("nonsense, in whatever pieces, resets the connection and never throws", () 
       // Longer than any payload, so that it is read as a header whatever came before.
       const noFrame = new Uint8Array(40_000).fill(255);
       for (const bytes of [opening, ...pieces, noFrame]) {
-        for (let at = 0; at < bytes.length && told === undefined; w.clock.pass(5))
+        for (let at = 0; at < bytes.length && closeReason === undefined; w.clock.pass(5))
           at += raw.write(bytes, at, bytes.length);
       }
       w.clock.pass(50);
-      expect(told?.is).toBe("failed");
+      expect(closeReason?.is).toBe("failed");
     }),
     { numRuns: 200 },
   );
@@ -242,27 +242,27 @@ test("nonsense, in whatever pieces, resets the connection and never throws", () 
 test("a peer that provokes resets and reads none is cut before they pile up", () => {
   const w = streamWorld(11, false);
   w.serve((stream) => stream.close());
-  let told: CloseReason | undefined;
+  let closeReason: CloseReason | undefined;
   const raw = w.server.dial(
     { ...TARGET, alpn: "carrier" },
     {
       ...quiet,
       onClose(_s, reason) {
-        told = reason;
+        closeReason = reason;
       },
     },
   );
   w.clock.pass(50);
   raw.pause();
-  const say = (bytes: Uint8Array): void => {
-    for (let at = 0; at < bytes.length && told === undefined; w.clock.pass(5))
+  const sendAll = (bytes: Uint8Array): void => {
+    for (let at = 0; at < bytes.length && closeReason === undefined; w.clock.pass(5))
       at += raw.write(bytes, at, bytes.length);
   };
-  say(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1));
+  sendAll(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1));
   const one = [0, 0, 1, 2, 0, 0, 0, 1, 7]; // a byte of data for a stream that is closed
   const many = Uint8Array.from({ length: 9_000 }, (_, i) => one[i % 9] ?? 0);
-  for (let round = 0; round < 100 && told === undefined; round++) say(many);
-  expect(told?.is).toBe("failed");
+  for (let round = 0; round < 100 && closeReason === undefined; round++) sendAll(many);
+  expect(closeReason?.is).toBe("failed");
 });
 
 test("a host that dials many connections and opens no stream loses its oldest, and keeps no other out", () => {
@@ -274,7 +274,7 @@ test("a host that dials many connections and opens no stream loses its oldest, a
   const closed: number[] = [];
   for (let i = 0; i < 20; i++) {
     const handler = { ...quiet, onClose: () => void closed.push(i) };
-    greedy.dial({ ...TARGET, alpn: CONFIG.carrierAlpn }, handler);
+    greedy.dial({ ...TARGET, alpn: CONFIG.sessionAlpn }, handler);
     w.clock.pass(10);
   }
   expect(closed).toEqual(Array.from({ length: 13 }, (_, i) => i));
@@ -283,12 +283,12 @@ test("a host that dials many connections and opens no stream loses its oldest, a
   w.clock.pass(1_000);
   expect([before.outcome.got, after.outcome.got]).toEqual([1_000, 1_000]);
   expect(closed).toHaveLength(14);
-  expect(new Set(w.told)).toEqual(new Set(["refused 10.0.0.7"]));
+  expect(new Set(w.events)).toEqual(new Set(["refused 10.0.0.7"]));
 });
 
 test("a peer that sends byte by byte to a stream that is not read makes us copy each byte a few times only", () => {
   const w = streamWorld(5, false);
-  let shown = 0;
+  let delivered = 0;
   const streams: Stream[] = [];
   w.serve((stream) => {
     streams.push(stream);
@@ -297,8 +297,8 @@ test("a peer that sends byte by byte to a stream that is not read makes us copy 
       ...quiet,
       onData(_s, bytes, start, end) {
         for (let i = start; i < end; i++)
-          if (bytes[i] === shown++ % 251) continue;
-          else throw new Error(`byte ${shown - 1} is another`);
+          if (bytes[i] === delivered++ % 251) continue;
+          else throw new Error(`byte ${delivered - 1} is another`);
       },
     };
   });
@@ -312,14 +312,14 @@ test("a peer that sends byte by byte to a stream that is not read makes us copy 
   }
   let sent = 0;
   const send = (stream: Stream): void => {
-    let taken = 1;
-    while (sent < frames.length && taken > 0) {
-      taken = stream.write(frames, sent, Math.min(frames.length, sent + 16_384));
-      sent += taken;
+    let written = 1;
+    while (sent < frames.length && written > 0) {
+      written = stream.write(frames, sent, Math.min(frames.length, sent + 16_384));
+      sent += written;
     }
   };
   const copied = bytesCopied(() => {
-    const dialled = { ...TARGET, alpn: CONFIG.carrierAlpn };
+    const dialled = { ...TARGET, alpn: CONFIG.sessionAlpn };
     w.network.dial(dialled, { ...quiet, onOpen: send, onWritable: send });
     w.clock.pass(5_000);
   });
@@ -327,7 +327,7 @@ test("a peer that sends byte by byte to a stream that is not read makes us copy 
   expect(copied).toBeLessThan(10 * frames.length);
   streams[0]?.resume();
   w.clock.pass(10);
-  expect(shown).toBe(WINDOW_BYTES);
+  expect(delivered).toBe(WINDOW_BYTES);
 });
 
 /** By TypedArray.set, which all that joins bytes uses. */

@@ -1,7 +1,7 @@
 // Streams between agents over few TLS connections: a Network whose mesh dials share carriers, and the accepting side of it. A carrier
 // belongs to one pair of identities and one target, as its TLS connection does; nothing about who may do what changes.
 import type { Timer, Timers } from "../../../base/clock.ts";
-import { Crowd } from "../../../base/fair-set.ts";
+import { FairSet } from "../../../base/fair-set.ts";
 import type {
   DialTarget,
   MeshPeer,
@@ -11,14 +11,14 @@ import type {
   Stream,
   StreamHandler,
 } from "../../../base/net/net.ts";
-import { HeldBlocks } from "./block-pool.ts";
-import { Carrier, type CarrierEvents } from "./session.ts";
+import { BlockPool } from "./block-pool.ts";
+import { MuxSession, type MuxSessionEvents } from "./session.ts";
 
 /** Streams on a carrier before another is dialled beside it: one connection is one thread's work at the other end. */
 const SPREAD_AT = 8;
-const CARRIERS_PER_TARGET_MAX = 4;
+const SESSIONS_PER_TARGET_MAX = 4;
 /** Past this, more carriers are dialled all the same. */
-const STREAMS_PER_CARRIER = 256;
+const STREAMS_PER_SESSION = 256;
 /** While a carrier is being dialled beside it, an open one takes this many: a stream on it waits for no handshake. */
 const TAKES_MEANWHILE = 16;
 /** A dialled carrier without streams is kept for the next. */
@@ -30,17 +30,17 @@ const ACCEPTED_MAX = 8_192;
 /** How long a peer may take to end what it dialled: by then it has read all. */
 const RETIRE_WAIT_MS = 1_000;
 
-export interface MeshStreamsConfig {
+export interface MuxPoolConfig {
   /** What a stream carries, and what its carrier's connection is dialled with. */
   readonly alpn: string;
-  readonly carrierAlpn: string;
+  readonly sessionAlpn: string;
   /** Preferred to `carrierAlpn`: tunnels in such a carrier can be resumed. */
   readonly linkedAlpn?: string;
   /** Default ACCEPTED_MAX. */
   readonly acceptedMax?: number;
 }
 
-export interface MeshStreamsDeps {
+export interface MuxPoolDeps {
   readonly network: Network;
   readonly timers: Timers;
   soon(task: () => void): void;
@@ -54,7 +54,7 @@ export interface MeshStreamsDeps {
 }
 
 interface Accepted {
-  readonly carrier: Carrier;
+  readonly session: MuxSession;
   readonly stream: Stream;
   /** Its peer opened a stream. */
   isUsed: boolean;
@@ -62,25 +62,25 @@ interface Accepted {
 
 interface Dialled {
   readonly target: MeshTarget;
-  readonly carriers: Carrier[];
+  readonly sessions: MuxSession[];
 }
 
-export class MeshStreams implements Network {
+export class MuxPool implements Network {
   readonly scratch: Scratch;
-  readonly #config: MeshStreamsConfig;
-  readonly #deps: MeshStreamsDeps;
+  readonly #config: MuxPoolConfig;
+  readonly #deps: MuxPoolDeps;
   readonly #dialled = new Map<string, Dialled>();
   /** By the host they come from. */
-  readonly #accepted: Crowd<Accepted>;
-  readonly #kept = new Map<Carrier, Timer>();
+  readonly #accepted: FairSet<Accepted>;
+  readonly #idleTimers = new Map<MuxSession, Timer>();
   #isDraining = false;
-  readonly #heldBlocks = new HeldBlocks();
+  readonly #blockPool = new BlockPool();
   /** After drain(): peers had their time to end what they dialled. */
   hasWaited = false;
 
-  constructor(config: MeshStreamsConfig, deps: MeshStreamsDeps) {
+  constructor(config: MuxPoolConfig, deps: MuxPoolDeps) {
     this.#config = config;
-    this.#accepted = new Crowd(config.acceptedMax ?? ACCEPTED_MAX);
+    this.#accepted = new FairSet(config.acceptedMax ?? ACCEPTED_MAX);
     this.#deps = deps;
     this.scratch = deps.network.scratch;
   }
@@ -88,106 +88,106 @@ export class MeshStreams implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "mesh" || target.alpn !== this.#config.alpn)
       return this.#deps.network.dial(target, handler);
-    const carrier = this.#carrierFor(target);
-    this.#unkeep(carrier);
-    return carrier.open(handler);
+    const session = this.#sessionFor(target);
+    this.#cancelIdleTimer(session);
+    return session.open(handler);
   }
 
-  #carrierFor(target: MeshTarget): Carrier {
+  #sessionFor(target: MeshTarget): MuxSession {
     const key = `${target.as} ${target.address} ${target.port} ${target.serverName} ${target.peers.join(" ")}`;
     let dialled = this.#dialled.get(key);
     if (dialled === undefined) {
-      dialled = { target, carriers: [] };
+      dialled = { target, sessions: [] };
       this.#dialled.set(key, dialled);
     }
-    const { carriers } = dialled;
-    const least = leastBusy(carriers);
+    const { sessions } = dialled;
+    const least = leastBusy(sessions);
     const count = least?.streamCount ?? 0;
-    const isCrowded =
-      count >= STREAMS_PER_CARRIER ||
-      (count >= SPREAD_AT && carriers.length < CARRIERS_PER_TARGET_MAX);
-    const next = least === undefined || isCrowded ? this.#dialCarrier(key, dialled) : least;
+    const isBusy =
+      count >= STREAMS_PER_SESSION ||
+      (count >= SPREAD_AT && sessions.length < SESSIONS_PER_TARGET_MAX);
+    const next = least === undefined || isBusy ? this.#dialSession(key, dialled) : least;
     if (!next.isConnecting) return next;
-    const open = leastBusy(carriers.filter((one) => !one.isConnecting));
+    const open = leastBusy(sessions.filter((one) => !one.isConnecting));
     return open !== undefined && open.streamCount < TAKES_MEANWHILE ? open : next;
   }
 
-  #dialCarrier(key: string, dialled: Dialled, settled: () => void = () => {}): Carrier {
-    const { target, carriers } = dialled;
-    const leave = (carrier: Carrier): void => {
-      const at = carriers.indexOf(carrier);
+  #dialSession(key: string, dialled: Dialled, settled: () => void = () => {}): MuxSession {
+    const { target, sessions } = dialled;
+    const leave = (session: MuxSession): void => {
+      const at = sessions.indexOf(session);
       if (at < 0) return; // it left before, and others may have come under this key
-      carriers.splice(at, 1);
-      if (carriers.length === 0) this.#dialled.delete(key);
+      sessions.splice(at, 1);
+      if (sessions.length === 0) this.#dialled.delete(key);
     };
-    const events: CarrierEvents = {
+    const events: MuxSessionEvents = {
       onStream: () => {},
-      onOpen: (carrier) => {
+      onOpen: (session) => {
         settled();
-        if (carrier.streamCount === 0) this.#keep(carrier, IDLE_MS);
+        if (session.streamCount === 0) this.#setIdleTimer(session, IDLE_MS);
       },
-      onRetired: (carrier) => {
-        leave(carrier);
+      onRetired: (session) => {
+        leave(session);
         this.#deps.soon(() => this.#deps.onRetiring());
       },
-      onEmpty: (carrier) => this.#dialledEmpty(carrier),
-      onOver: (carrier) => {
-        leave(carrier);
-        this.#unkeep(carrier);
+      onEmpty: (session) => this.#dialledEmpty(session),
+      onOver: (session) => {
+        leave(session);
+        this.#cancelIdleTimer(session);
         settled();
       },
     };
-    const carrier = new Carrier(this.#carrierDeps, events);
-    carriers.push(carrier);
-    this.#keep(carrier, AHEAD_MS);
-    const { carrierAlpn, linkedAlpn } = this.#config;
-    const olderAlpns = linkedAlpn === undefined ? [] : [carrierAlpn];
-    const to = { ...target, alpn: linkedAlpn ?? carrierAlpn, olderAlpns };
-    carrier.connecting(this.#deps.network.dial(to, carrier), target);
-    return carrier;
+    const session = new MuxSession(this.#sessionDeps, events);
+    sessions.push(session);
+    this.#setIdleTimer(session, AHEAD_MS);
+    const { sessionAlpn, linkedAlpn } = this.#config;
+    const olderAlpns = linkedAlpn === undefined ? [] : [sessionAlpn];
+    const to = { ...target, alpn: linkedAlpn ?? sessionAlpn, olderAlpns };
+    session.connecting(this.#deps.network.dial(to, session), target);
+    return session;
   }
 
-  #unkeep(carrier: Carrier): void {
-    this.#kept.get(carrier)?.cancel();
-    this.#kept.delete(carrier);
+  #cancelIdleTimer(session: MuxSession): void {
+    this.#idleTimers.get(session)?.cancel();
+    this.#idleTimers.delete(session);
   }
 
   /** For a stream that may come. */
-  #keep(carrier: Carrier, ms: number): void {
-    this.#unkeep(carrier);
-    const timer = this.#deps.timers.after(ms, () => carrier.close());
-    this.#kept.set(carrier, timer);
+  #setIdleTimer(session: MuxSession, ms: number): void {
+    this.#cancelIdleTimer(session);
+    const timer = this.#deps.timers.after(ms, () => session.close());
+    this.#idleTimers.set(session, timer);
   }
 
-  #dialledEmpty(carrier: Carrier): void {
-    if (carrier.isConnecting) carrier.reset();
-    else if (carrier.retirement === "retired") carrier.close();
-    else this.#keep(carrier, IDLE_MS);
+  #dialledEmpty(session: MuxSession): void {
+    if (session.isConnecting) session.reset();
+    else if (session.retirement === "retired") session.close();
+    else this.#setIdleTimer(session, IDLE_MS);
   }
 
-  get #carrierDeps() {
+  get #sessionDeps() {
     const { soon, bug, stage } = this.#deps;
     const { alpn, linkedAlpn } = this.#config;
-    return { soon, bug, stage, heldBlocks: this.#heldBlocks, alpn, linkedAlpn };
+    return { soon, bug, stage, blockPool: this.#blockPool, alpn, linkedAlpn };
   }
 
   /** Whether it is a carrier: then its streams come to `onStream`, each with its peer, and this stream is nobody else's. */
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
     const peer: MeshPeer | undefined = stream.mesh;
-    const { carrierAlpn, linkedAlpn } = this.#config;
-    if (peer === undefined || (peer.alpn !== carrierAlpn && peer.alpn !== linkedAlpn)) return false;
+    const { sessionAlpn, linkedAlpn } = this.#config;
+    if (peer === undefined || (peer.alpn !== sessionAlpn && peer.alpn !== linkedAlpn)) return false;
     const { peerAddress } = stream;
-    const room = this.#accepted.makeRoom(peerAddress, ({ isUsed }) => !isUsed);
-    if (room === "none") {
+    const capacity = this.#accepted.admit(peerAddress, ({ isUsed }) => !isUsed);
+    if (capacity === "none") {
       this.#deps.refuse(stream);
       return true;
     }
-    if (typeof room === "object") {
-      this.#deps.refuse(room.ends.stream);
-      room.ends.carrier.reset();
+    if (typeof capacity === "object") {
+      this.#deps.refuse(capacity.evict.stream);
+      capacity.evict.session.reset();
     }
-    const carrier = new Carrier(
-      this.#carrierDeps,
+    const session = new MuxSession(
+      this.#sessionDeps,
       {
         onStream: (one) => {
           accepted.isUsed = true;
@@ -200,9 +200,9 @@ export class MeshStreams implements Network {
       },
       { stream, peer },
     );
-    const accepted: Accepted = { carrier, stream, isUsed: false };
+    const accepted: Accepted = { session, stream, isUsed: false };
     this.#accepted.add(peerAddress, accepted);
-    if (this.#isDraining) carrier.retire();
+    if (this.#isDraining) session.retire();
     return true;
   }
 
@@ -211,16 +211,16 @@ export class MeshStreams implements Network {
   renewed(identities: ReadonlySet<string>): void {
     for (const [key, dialled] of [...this.#dialled]) {
       if (!identities.has(dialled.target.as)) continue;
-      for (const old of [...dialled.carriers]) {
+      for (const old of [...dialled.sessions]) {
         if (old.streamCount === 0 || old.isConnecting) old.retire();
-        else this.#dialCarrier(key, dialled, () => old.retire());
+        else this.#dialSession(key, dialled, () => old.retire());
       }
     }
   }
 
   /** For a thread on which nothing happens. */
   releaseMemory(): void {
-    this.#heldBlocks.release();
+    this.#blockPool.release();
   }
 
   /** Peers are asked to open no more streams here. */
@@ -241,7 +241,7 @@ export class MeshStreams implements Network {
   /** For that part of the connections, peers are asked to dial another, which may be another thread's. */
   spread(part: number): void {
     let left = Math.floor(this.#accepted.size * part);
-    for (const { carrier } of this.#accepted.all()) if (left-- > 0) carrier.retire();
+    for (const { session } of this.#accepted.all()) if (left-- > 0) session.retire();
   }
 
   /** After drain(): no peer will open another stream, and all have read what was said. A connection that we end before its peer does
@@ -251,13 +251,13 @@ export class MeshStreams implements Network {
   }
 
   get #hasUnsent(): boolean {
-    for (const { carrier } of this.#accepted.all()) if (carrier.hasUnsent) return true;
+    for (const { session } of this.#accepted.all()) if (session.hasUnsent) return true;
     return false;
   }
 }
 
-function leastBusy(carriers: readonly Carrier[]): Carrier | undefined {
-  let least = carriers[0];
-  for (const one of carriers) if (one.streamCount < (least?.streamCount ?? 0)) least = one;
+function leastBusy(sessions: readonly MuxSession[]): MuxSession | undefined {
+  let least = sessions[0];
+  for (const one of sessions) if (one.streamCount < (least?.streamCount ?? 0)) least = one;
   return least;
 }

@@ -6,7 +6,7 @@
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import {
   type CloseReason,
-  EDIT_ROOM,
+  EDIT_HEADROOM,
   IGNORE,
   type MeshPeer,
   type MeshTarget,
@@ -14,7 +14,7 @@ import {
   type Stream,
   type StreamHandler,
 } from "../../../base/net/net.ts";
-import type { HeldBlocks } from "./block-pool.ts";
+import type { BlockPool } from "./block-pool.ts";
 import {
   CREDIT_BYTES,
   FRAME,
@@ -26,7 +26,7 @@ import {
   writeWord,
 } from "./frame.ts";
 import { type FrameEvents, FrameReader } from "./frame-reader.ts";
-import { CarriedStream } from "./stream.ts";
+import { MuxStream } from "./stream.ts";
 
 /** Open at once; more are reset. */
 export const STREAMS_MAX = 1_024;
@@ -36,12 +36,12 @@ const OUT_BYTES = 65_536;
 /** With frames that carry no data: far more than STREAMS_MAX streams have to say. Who makes us say more and does not read is cut. */
 const OUT_BYTES_MAX = 262_144;
 
-export interface CarrierDeps {
+export interface MuxSessionDeps {
   /** Runs it after the events at hand, before the thread sleeps. */
   soon(task: () => void): void;
   /** Arena space for payloads with other frames behind them: at least PAYLOAD_BYTES_MAX + EDIT_ROOM. */
   readonly stage: Scratch;
-  readonly heldBlocks: HeldBlocks;
+  readonly blockPool: BlockPool;
   /** A bug of ours: its connection is closed, the others go on. */
   bug(error: unknown): void;
   /** What the streams say flows in them. */
@@ -50,32 +50,32 @@ export interface CarrierDeps {
   readonly linkedAlpn?: string | undefined;
 }
 
-export interface CarrierEvents {
+export interface MuxSessionEvents {
   /** The peer opened a stream: its handler must be set. */
-  onStream(stream: CarriedStream): void;
+  onStream(stream: MuxStream): void;
   /** What was dialled is open; its streams were told. */
-  onOpen(carrier: Carrier): void;
+  onOpen(session: MuxSession): void;
   /** No more streams may be opened here. */
-  onRetired(carrier: Carrier): void;
+  onRetired(session: MuxSession): void;
   /** The last stream is gone. */
-  onEmpty(carrier: Carrier): void;
+  onEmpty(session: MuxSession): void;
   /** It is closed. */
-  onOver(carrier: Carrier): void;
+  onOver(session: MuxSession): void;
 }
 
-export class Carrier implements StreamHandler, FrameEvents {
-  readonly #deps: CarrierDeps;
-  readonly #events: CarrierEvents;
+export class MuxSession implements StreamHandler, FrameEvents {
+  readonly #deps: MuxSessionDeps;
+  readonly #events: MuxSessionEvents;
   readonly #reader = new FrameReader(this);
-  readonly #streams = new Map<number, CarriedStream>();
-  readonly #waiting: CarriedStream[] = [];
+  readonly #streams = new Map<number, MuxStream>();
+  readonly #waiting: MuxStream[] = [];
   readonly #isDialled: boolean;
   #stream: Stream | undefined;
   #target: MeshTarget | undefined;
   #state: "connecting" | "open" | "over";
   #lastId = 0;
   /** Whose payload is being read; undefined: nobody's any more. */
-  #reading: CarriedStream | undefined;
+  #reading: MuxStream | undefined;
   #out = new Uint8Array(0);
   #outStart = 0;
   #outEnd = 0;
@@ -90,8 +90,8 @@ export class Carrier implements StreamHandler, FrameEvents {
 
   /** A stream that was accepted, with its peer; or nothing yet, and connecting() follows. */
   constructor(
-    deps: CarrierDeps,
-    events: CarrierEvents,
+    deps: MuxSessionDeps,
+    events: MuxSessionEvents,
     accepted?: { stream: Stream; peer: MeshPeer },
   ) {
     this.#deps = deps;
@@ -109,7 +109,7 @@ export class Carrier implements StreamHandler, FrameEvents {
     this.#target = target;
   }
 
-  get #knowsLinks(): boolean {
+  get #supportsLinkFrame(): boolean {
     const { linkedAlpn } = this.#deps;
     return linkedAlpn !== undefined && this.#stream?.mesh?.alpn === linkedAlpn;
   }
@@ -134,8 +134,8 @@ export class Carrier implements StreamHandler, FrameEvents {
     return this.#stream?.peerPort ?? 0;
   }
 
-  get heldBlocks(): HeldBlocks {
-    return this.#deps.heldBlocks;
+  get blockPool(): BlockPool {
+    return this.#deps.blockPool;
   }
   soon(task: () => void): void {
     this.#deps.soon(task);
@@ -144,9 +144,9 @@ export class Carrier implements StreamHandler, FrameEvents {
   // ---- streams
 
   /** onOpen or onClose(connect_failed) follows. */
-  open(handler: StreamHandler): CarriedStream {
+  open(handler: StreamHandler): MuxStream {
     this.#lastId++;
-    const stream = new CarriedStream(this, this.#lastId, handler, false);
+    const stream = new MuxStream(this, this.#lastId, handler, false);
     this.#streams.set(stream.id, stream);
     if (this.#state === "open") this.soon(() => stream.opened());
     return stream;
@@ -196,7 +196,7 @@ export class Carrier implements StreamHandler, FrameEvents {
     this.#out = new Uint8Array(0);
     this.#events.onOver(this); // first: whose stream dies may dial again at once, and not here
     for (const stream of [...this.#streams.values()]) {
-      stream.isCarrierGone = true;
+      stream.isSessionGone = true;
       stream.died(reason);
     }
   }
@@ -236,8 +236,8 @@ export class Carrier implements StreamHandler, FrameEvents {
   }
   /** False: the peer does not know this frame. */
   sendLink(id: number): boolean {
-    if (this.#knowsLinks) this.#append(FRAME.link, id);
-    return this.#knowsLinks;
+    if (this.#supportsLinkFrame) this.#append(FRAME.link, id);
+    return this.#supportsLinkFrame;
   }
   sendCredit(id: number, bytes: number): void {
     if (!this.#mayAppend()) return;
@@ -255,7 +255,7 @@ export class Carrier implements StreamHandler, FrameEvents {
   }
 
   /** Calls its writable() once there is room. */
-  wait(stream: CarriedStream): void {
+  wait(stream: MuxStream): void {
     // A paused stream outlives its carrier until it has shown what it holds. Waking it would spin.
     if (stream.isWaiting || this.#state === "over") return;
     stream.isWaiting = true;
@@ -297,7 +297,7 @@ export class Carrier implements StreamHandler, FrameEvents {
   }
 
   #wake(): void {
-    for (let turns = this.#waiting.length; turns > 0 && !this.#isBlocked; turns--)
+    for (let remaining = this.#waiting.length; remaining > 0 && !this.#isBlocked; remaining--)
       this.#waiting.shift()?.writable();
   }
 
@@ -360,7 +360,7 @@ export class Carrier implements StreamHandler, FrameEvents {
       this.#append(FRAME.reset, id);
       return;
     }
-    const stream = new CarriedStream(this, id, IGNORE, true);
+    const stream = new MuxStream(this, id, IGNORE, true);
     this.#streams.set(id, stream);
     this.#events.onStream(stream);
   }
@@ -372,25 +372,25 @@ export class Carrier implements StreamHandler, FrameEvents {
   onPayload(bytes: Uint8Array, start: number, end: number, isLast: boolean): void {
     const stream = this.#reading;
     if (stream === undefined || !stream.isOpen) return;
-    if (stream.mustHold) stream.hold(bytes, start, end);
-    else if (isLast) stream.show(bytes, start, end);
-    else this.showStaged(stream, bytes, start, end);
+    if (stream.mustBuffer) stream.buffer(bytes, start, end);
+    else if (isLast) stream.deliver(bytes, start, end);
+    else this.deliverStaged(stream, bytes, start, end);
   }
 
   /** Shows a copy, since what lies behind the bytes is not the handler's to overwrite. */
-  showStaged(stream: CarriedStream, bytes: Uint8Array, start: number, end: number): void {
+  deliverStaged(stream: MuxStream, bytes: Uint8Array, start: number, end: number): void {
     const { stage } = this.#deps;
     const until = stage.start + end - start;
     if (bytes === stage.bytes) stage.bytes.copyWithin(stage.start, start, end);
     else copyBytes(bytes, start, end, stage.bytes, stage.start);
-    stream.show(stage.bytes, stage.start, until);
+    stream.deliver(stage.bytes, stage.start, until);
   }
 
   onFrame({ kind, stream: id }: Readonly<Frame>, credit: number): void {
-    if (kind === FRAME.retire || kind === FRAME.retired) this.#heardRetirement(kind);
+    if (kind === FRAME.retire || kind === FRAME.retired) this.#onRetireFrame(kind);
     else if (kind === FRAME.open) this.#openedByPeer(id);
     else if (!this.#isKnown(id)) this.reset();
-    else if (kind === FRAME.link) this.#heardLink(this.#streams.get(id));
+    else if (kind === FRAME.link) this.#onLinkFrame(this.#streams.get(id));
     else {
       const stream = this.#streams.get(id);
       if (stream === undefined) return; // it was closed here meanwhile
@@ -399,12 +399,12 @@ export class Carrier implements StreamHandler, FrameEvents {
     }
   }
 
-  #heardLink(stream: CarriedStream | undefined): void {
-    if (!this.#isDialled || !this.#knowsLinks) this.reset();
+  #onLinkFrame(stream: MuxStream | undefined): void {
+    if (!this.#isDialled || !this.#supportsLinkFrame) this.reset();
     else if (stream !== undefined) stream.linkTarget = this.#target;
   }
 
-  #heardRetirement(kind: FrameKind): void {
+  #onRetireFrame(kind: FrameKind): void {
     // Only the end that accepted asks, and only the end that dialled answers.
     if ((kind === FRAME.retire) !== this.#isDialled) this.reset();
     else if (kind === FRAME.retire) {
@@ -419,4 +419,4 @@ export class Carrier implements StreamHandler, FrameEvents {
   }
 }
 
-export const STAGE_BYTES = PAYLOAD_BYTES_MAX + EDIT_ROOM;
+export const STAGE_BYTES = PAYLOAD_BYTES_MAX + EDIT_HEADROOM;

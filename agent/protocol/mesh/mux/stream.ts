@@ -7,37 +7,37 @@ import type {
   Stream,
   StreamHandler,
 } from "../../../base/net/net.ts";
-import type { HeldPiece } from "./block-pool.ts";
+import type { PooledChunk } from "./block-pool.ts";
 import { PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
-import type { Carrier } from "./session.ts";
+import type { MuxSession } from "./session.ts";
 
 /** Held pieces before they are joined: a byte each would weigh a hundred times as much. */
 const PIECES_MAX = 64;
 
-export class CarriedStream implements Stream {
+export class MuxStream implements Stream {
   handler: StreamHandler;
   readonly id: number;
-  readonly #carrier: Carrier;
+  readonly #session: MuxSession;
   #state: "opening" | "open" | "closed";
   #isPaused = false;
   #hasEnded = false;
   #peerEnd: "none" | "announced" | "told" = "none";
   /** Received and not shown: at most WINDOW_BYTES. */
-  #held: HeldPiece[] | undefined;
+  #buffered: PooledChunk[] | undefined;
   /** What we may send, and what the peer may. */
   #sendCredit = WINDOW_BYTES;
   #receiveCredit = WINDOW_BYTES;
   /** Shown, and not yet given back as credit. */
-  #shownBytes = 0;
+  #deliveredBytes = 0;
   /** Its carrier is gone: told once what was received has been shown. */
-  #death: CloseReason | undefined;
-  isCarrierGone = false;
+  #pendingClose: CloseReason | undefined;
+  isSessionGone = false;
   linkTarget: MeshTarget | undefined;
   /** In the carrier's queue of those who wait to write. */
   isWaiting = false;
 
-  constructor(carrier: Carrier, id: number, handler: StreamHandler, isOpen: boolean) {
-    this.#carrier = carrier;
+  constructor(session: MuxSession, id: number, handler: StreamHandler, isOpen: boolean) {
+    this.#session = session;
     this.id = id;
     this.handler = handler;
     this.#state = isOpen ? "open" : "opening";
@@ -47,19 +47,19 @@ export class CarriedStream implements Stream {
     return this.#state === "open";
   }
   get isRetiring(): boolean {
-    return this.#carrier.retirement !== "none";
+    return this.#session.retirement !== "none";
   }
   get localEnd(): string | undefined {
-    return this.#carrier.localEnd;
+    return this.#session.localEnd;
   }
   get peerAddress(): string {
-    return this.#carrier.peerAddress;
+    return this.#session.peerAddress;
   }
   get peerPort(): number {
-    return this.#carrier.peerPort;
+    return this.#session.peerPort;
   }
   get mesh(): MeshPeer | undefined {
-    return this.#carrier.peer;
+    return this.#session.peer;
   }
 
   // ---- what the owner does
@@ -67,14 +67,14 @@ export class CarriedStream implements Stream {
   write(bytes: Uint8Array, start: number, end: number): number {
     if (this.#state !== "open" || this.#hasEnded) return 0;
     const allowed = Math.min(end - start, this.#sendCredit);
-    const taken = this.#carrier.send(this.id, bytes, start, start + allowed);
-    this.#sendCredit -= taken;
-    if (taken < allowed) this.#carrier.wait(this);
-    return taken;
+    const written = this.#session.send(this.id, bytes, start, start + allowed);
+    this.#sendCredit -= written;
+    if (written < allowed) this.#session.wait(this);
+    return written;
   }
 
   announceLink(): boolean {
-    return this.#state === "open" && this.#carrier.sendLink(this.id);
+    return this.#state === "open" && this.#session.sendLink(this.id);
   }
 
   pause(): void {
@@ -84,32 +84,36 @@ export class CarriedStream implements Stream {
   resume(): void {
     if (!this.#isPaused) return;
     this.#isPaused = false;
-    if (this.#held !== undefined || this.#peerEnd === "announced" || this.#death !== undefined)
-      this.#carrier.soon(() => this.#showHeld());
+    if (
+      this.#buffered !== undefined ||
+      this.#peerEnd === "announced" ||
+      this.#pendingClose !== undefined
+    )
+      this.#session.soon(() => this.#deliverBuffered());
   }
 
   endWrite(): void {
     if (this.#state !== "open" || this.#hasEnded) return;
     this.#hasEnded = true;
-    this.#carrier.sendEnd(this.id);
+    this.#session.sendEnd(this.id);
   }
 
   /** As a socket's close: our direction ends, and what the peer still sends is answered by a reset. */
   close(): void {
-    if (this.#state === "open" && !this.#hasEnded) this.#carrier.sendEnd(this.id);
+    if (this.#state === "open" && !this.#hasEnded) this.#session.sendEnd(this.id);
     this.#leave();
   }
 
   reset(): void {
-    if (this.#state === "open") this.#carrier.sendReset(this.id);
+    if (this.#state === "open") this.#session.sendReset(this.id);
     this.#leave();
   }
 
   #leave(): void {
     if (this.#state === "closed") return;
     this.#state = "closed";
-    this.#letGo();
-    this.#carrier.forget(this.id);
+    this.#releaseBuffered();
+    this.#session.forget(this.id);
   }
 
   // ---- what the carrier tells
@@ -117,7 +121,7 @@ export class CarriedStream implements Stream {
   opened(): void {
     if (this.#state !== "opening") return;
     this.#state = "open";
-    this.#carrier.sendOpen(this.id);
+    this.#session.sendOpen(this.id);
     this.handler.onOpen(this);
   }
 
@@ -131,7 +135,7 @@ export class CarriedStream implements Stream {
     const hadNone = this.#sendCredit === 0;
     this.#sendCredit += bytes;
     if (bytes === 0 || this.#sendCredit > WINDOW_BYTES) return false;
-    if (hadNone) this.#carrier.soon(() => this.writable());
+    if (hadNone) this.#session.soon(() => this.writable());
     return true;
   }
 
@@ -141,91 +145,91 @@ export class CarriedStream implements Stream {
     return this.#receiveCredit >= 0 && this.#peerEnd === "none";
   }
 
-  get mustHold(): boolean {
-    return this.#isPaused || this.#held !== undefined;
+  get mustBuffer(): boolean {
+    return this.#isPaused || this.#buffered !== undefined;
   }
 
-  hold(bytes: Uint8Array, start: number, end: number): void {
-    this.#held ??= [];
-    if (this.#held.length === PIECES_MAX) this.#join(this.#held);
-    this.#held.push(this.#carrier.heldBlocks.copy(bytes, start, end));
+  buffer(bytes: Uint8Array, start: number, end: number): void {
+    this.#buffered ??= [];
+    if (this.#buffered.length === PIECES_MAX) this.#join(this.#buffered);
+    this.#buffered.push(this.#session.blockPool.copy(bytes, start, end));
   }
 
   /** Joins the last half, and before it what is no larger than all that follows: so no byte is copied more than a few times, however small
    *  the pieces are that a peer sends. */
-  #join(held: HeldPiece[]): void {
-    let from = held.length;
+  #join(buffered: PooledChunk[]): void {
+    let from = buffered.length;
     let length = 0;
-    for (const { start, end } of held.toReversed()) {
+    for (const { start, end } of buffered.toReversed()) {
       if (from <= PIECES_MAX / 2 && end - start > length) break;
       length += end - start;
       from--;
     }
-    const joined = held.splice(from);
+    const joined = buffered.splice(from);
     const bytes = concat(joined.map((piece) => piece.bytes.subarray(piece.start, piece.end)));
     this.#giveBack(joined);
-    held.push({ bytes, start: 0, end: bytes.length });
+    buffered.push({ bytes, start: 0, end: bytes.length });
   }
 
-  #letGo(): void {
-    if (this.#held !== undefined) this.#giveBack(this.#held);
-    this.#held = undefined;
+  #releaseBuffered(): void {
+    if (this.#buffered !== undefined) this.#giveBack(this.#buffered);
+    this.#buffered = undefined;
   }
 
-  #giveBack(pieces: readonly HeldPiece[]): void {
-    for (const piece of pieces) this.#carrier.heldBlocks.give(piece);
+  #giveBack(pieces: readonly PooledChunk[]): void {
+    for (const piece of pieces) this.#session.blockPool.give(piece);
   }
 
   /** [end, end + EDIT_ROOM) may be overwritten. */
-  show(bytes: Uint8Array, start: number, end: number): void {
-    this.#shownBytes += end - start;
+  deliver(bytes: Uint8Array, start: number, end: number): void {
+    this.#deliveredBytes += end - start;
     this.handler.onData(this, bytes, start, end);
     this.#giveCredit();
   }
 
-  #showHeld(): void {
-    while (this.#held !== undefined && !this.#isPaused && this.#state === "open") {
-      const piece = this.#held[0] as HeldPiece;
+  #deliverBuffered(): void {
+    while (this.#buffered !== undefined && !this.#isPaused && this.#state === "open") {
+      const piece = this.#buffered[0] as PooledChunk;
       const { start } = piece;
       piece.start = Math.min(piece.end, start + PAYLOAD_BYTES_MAX);
-      if (piece.start === piece.end) this.#dropFirst(this.#held);
-      this.#carrier.showStaged(this, piece.bytes, start, piece.start);
-      if (piece.start === piece.end) this.#carrier.heldBlocks.give(piece);
+      if (piece.start === piece.end) this.#dropFirst(this.#buffered);
+      this.#session.deliverStaged(this, piece.bytes, start, piece.start);
+      if (piece.start === piece.end) this.#session.blockPool.give(piece);
     }
-    if (this.mustHold) return;
-    if (this.#peerEnd === "announced") this.#tellEnd();
-    if (this.#death !== undefined) this.#die(this.#death);
+    if (this.mustBuffer) return;
+    if (this.#peerEnd === "announced") this.#reportEnd();
+    if (this.#pendingClose !== undefined) this.#die(this.#pendingClose);
   }
 
-  #dropFirst(held: HeldPiece[]): void {
-    held.shift();
-    if (held.length === 0) this.#held = undefined;
+  #dropFirst(buffered: PooledChunk[]): void {
+    buffered.shift();
+    if (buffered.length === 0) this.#buffered = undefined;
   }
 
   #giveCredit(): void {
-    if (this.#shownBytes < WINDOW_BYTES / 2 || this.#state !== "open") return;
-    this.#receiveCredit += this.#shownBytes;
-    this.#carrier.sendCredit(this.id, this.#shownBytes);
-    this.#shownBytes = 0;
+    if (this.#deliveredBytes < WINDOW_BYTES / 2 || this.#state !== "open") return;
+    this.#receiveCredit += this.#deliveredBytes;
+    this.#session.sendCredit(this.id, this.#deliveredBytes);
+    this.#deliveredBytes = 0;
   }
 
   /** False: it had ended before. */
   peerEnded(): boolean {
     if (this.#peerEnd !== "none") return false;
     this.#peerEnd = "announced";
-    this.#tellEnd();
+    this.#reportEnd();
     return true;
   }
 
-  #tellEnd(): void {
-    if (this.mustHold || this.#state !== "open") return;
+  #reportEnd(): void {
+    if (this.mustBuffer || this.#state !== "open") return;
     this.#peerEnd = "told";
     this.handler.onEnd(this);
   }
 
   /** Its carrier is gone, or the peer reset it. */
   died(reason: CloseReason): void {
-    if (this.#state === "open" && this.#held !== undefined) this.#death = reason;
+    if (this.#state === "open" && this.#buffered !== undefined) this.#pendingClose = reason;
     else this.#die(reason);
   }
 

@@ -15,9 +15,9 @@ test.each([false, true])(
   "a host that takes all it can (pausing: %p) leaves room for others",
   (isPausing) => {
     const backlogs = new Backlogs();
-    const taken = fill(backlogs, "hostile", isPausing);
+    const used = fill(backlogs, "hostile", isPausing);
     expect(fill(backlogs, "stalled", false)).toBeGreaterThan(LINK_BYTES);
-    backlogs.add("hostile", -taken);
+    backlogs.add("hostile", -used);
     expect(backlogs.hasRoom("stalled", false)).toBe(true);
     fill(backlogs, "hostile", isPausing);
     expect(fill(backlogs, "moving", true)).toBeGreaterThan(3 * LINK_BYTES);

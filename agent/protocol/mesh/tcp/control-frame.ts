@@ -8,7 +8,7 @@ export const CONTROL = {
   go: 2,
   /** Body: the link's id. Only the end that dialled sends it, and only when one of the ends needs it. */
   id: 3,
-  askId: 4,
+  requestId: 4,
   /** The sender's socket outlives its process: wait for a resumption if this connection is reset. */
   kept: 5,
   /** Nothing follows on this connection, unless `decline` answers. When both ends have paused, the end that dialled dials again. */

@@ -14,9 +14,9 @@ function wire(takes: readonly number[] = []): { stream: Stream; sent: number[] }
   const sent: number[] = [];
   const left = [...takes];
   const write = (bytes: Uint8Array, start: number, end: number): number => {
-    const taken = Math.min(left.shift() ?? end - start, end - start);
-    for (let i = start; i < start + taken; i++) sent.push(bytes[i] as number);
-    return taken;
+    const accepted = Math.min(left.shift() ?? end - start, end - start);
+    for (let i = start; i < start + accepted; i++) sent.push(bytes[i] as number);
+    return accepted;
   };
   return { stream: { write } as unknown as Stream, sent };
 }
@@ -39,10 +39,10 @@ test("what is framed, taken in any pieces and received in any others, is the sam
   const pieces = fc.array(fc.uint8Array({ minLength: 1, maxLength: 300 }), { maxLength: 8 });
   const counts = fc.array(fc.nat(200), { maxLength: 60 });
   fc.assert(
-    fc.property(pieces, counts, fc.nat(5), counts, (said, takes, lead, cuts) => {
+    fc.property(pieces, counts, fc.nat(5), counts, (chunks, takes, lead, cuts) => {
       const { stream, sent } = wire(takes);
       const writer = new OpaqueFrameWriter();
-      for (const piece of said) {
+      for (const piece of chunks) {
         const bytes = new Uint8Array(lead + piece.length).fill(0xee);
         bytes.set(piece, lead);
         offerAll(writer, stream, bytes, { start: lead, end: bytes.length });
@@ -51,17 +51,17 @@ test("what is framed, taken in any pieces and received in any others, is the sam
       }
       while (!writer.writeEnd(stream, lend));
       const reader = new OpaqueFrameReader();
-      const heard: number[] = [];
+      const received: number[] = [];
       const arrived = Uint8Array.from(sent);
       for (let at = 0; at < arrived.length; ) {
         const end = Math.min(arrived.length, at + 1 + (cuts.shift() ?? arrived.length));
         expect(reader.hasEnded).toBe(false);
         expect(reader.read(arrived, at, end)).toBe(true);
-        heard.push(...arrived.subarray(reader.start, reader.end));
+        received.push(...arrived.subarray(reader.start, reader.end));
         at = end;
       }
       expect(reader.hasEnded).toBe(true);
-      expect(heard).toEqual(said.flatMap((piece) => [...piece]));
+      expect(received).toEqual(chunks.flatMap((piece) => [...piece]));
     }),
   );
 });

@@ -137,9 +137,9 @@ export class OpaqueFrameWriter {
     while (at < end && !this.#isBlocked) {
       if (this.#left === 0) this.#begin(Math.min(end - at, FRAME_BYTES_MAX));
       const until = Math.min(end, at + this.#left);
-      const taken = this.#writePart(stream, bytes, at, until, stage);
-      this.#left -= taken;
-      at += taken;
+      const written = this.#writePart(stream, bytes, at, until, stage);
+      this.#left -= written;
+      at += written;
     }
     return at - start;
   }
@@ -167,9 +167,9 @@ export class OpaqueFrameWriter {
     stage: () => Uint8Array,
   ): number {
     if (this.#headerLeft === 0) {
-      const taken = stream.write(bytes, start, end);
-      this.#isBlocked = taken < end - start;
-      return taken;
+      const written = stream.write(bytes, start, end);
+      this.#isBlocked = written < end - start;
+      return written;
     }
     return start < HEADER_BYTES
       ? this.#writeStaged(stream, bytes, start, end, stage())
@@ -180,14 +180,14 @@ export class OpaqueFrameWriter {
     const from = start - HEADER_BYTES;
     const [a, b, c] = [bytes[from], bytes[from + 1], bytes[from + 2]] as [number, number, number];
     this.#putHeader(bytes, from);
-    const taken = this.#count(
+    const written = this.#count(
       stream.write(bytes, start - this.#headerLeft, end),
       this.#headerLeft + end - start,
     );
     bytes[from] = a;
     bytes[from + 1] = b;
     bytes[from + 2] = c;
-    return taken;
+    return written;
   }
 
   #writeStaged(
@@ -211,11 +211,11 @@ export class OpaqueFrameWriter {
   }
 
   /** Of what was taken, what was payload. */
-  #count(taken: number, offered: number): number {
-    this.#isBlocked = taken < offered;
-    const ofHeader = Math.min(taken, this.#headerLeft);
+  #count(written: number, offered: number): number {
+    this.#isBlocked = written < offered;
+    const ofHeader = Math.min(written, this.#headerLeft);
     this.#headerLeft -= ofHeader;
-    return taken - ofHeader;
+    return written - ofHeader;
   }
 }
 

@@ -4,11 +4,7 @@ import { createHash } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  type TestLeaf,
-  testAuthority,
-  testLeaf,
-} from "../../../../test/support/security/test-pki.ts";
+import { type TestLeaf, testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
 import {
   MESH_ALPN_OPAQUE,
   MESH_ALPN_OPAQUE_FRAMED,
@@ -30,7 +26,7 @@ let keys: { a: TestLeaf; b: TestLeaf; trustBundle: string[] };
 const stops: (() => void)[] = [];
 
 beforeAll(async () => {
-  const root = await testAuthority();
+  const root = await testCa();
   keys = { a: await testLeaf(root, [A]), b: await testLeaf(root, [B]), trustBundle: [root.pem] };
   await loop.start();
 });
@@ -63,7 +59,7 @@ async function until(holds: () => boolean, what: string): Promise<void> {
 }
 
 /** Somebody who sees all packets: passes them on, as ends and resets, and can end either direction. */
-async function between(
+async function startMiddlebox(
   port: number,
 ): Promise<{ port: number; end(of: "client" | "server"): void }> {
   let client: net.Socket | undefined;
@@ -107,7 +103,7 @@ async function connected(alpns: readonly string[] = MESH_ALPNS) {
       },
       onRefused: () => {},
       onRefusedPeer: () => {},
-      onProven: () => {},
+      onVerified: () => {},
       identityFor: (name) => (name === NAME ? B : undefined),
       namelessAlpn: "h2",
       soleIdentity: () => undefined,
@@ -115,7 +111,7 @@ async function connected(alpns: readonly string[] = MESH_ALPNS) {
     keys.b,
   );
   stops.push(() => listener.stop(true));
-  const middle = await between(port);
+  const middle = await startMiddlebox(port);
   const own = new MeshTls(loop, MESH_ALPNS);
   own.setKeys({ identities: [keys.a], trustBundle: keys.trustBundle });
   const client = new TextEnd();
@@ -183,11 +179,11 @@ describe("a FIN that neither agent sent is a reset", () => {
 
 test("megabytes both ways against readers that pause arrive as they were", async () => {
   const { client, server } = await connected();
-  const said = new Uint8Array(6 << 20);
-  for (let at = 0; at < said.length; at += 65_536)
-    crypto.getRandomValues(said.subarray(at, at + 65_536));
+  const payload = new Uint8Array(6 << 20);
+  for (let at = 0; at < payload.length; at += 65_536)
+    crypto.getRandomValues(payload.subarray(at, at + 65_536));
   const hashOf = (bytes: Uint8Array): string => createHash("sha256").update(bytes).digest("hex");
-  const heard = [client, server].map((end) => {
+  const hashes = [client, server].map((end) => {
     const hash = createHash("sha256");
     let count = 0;
     const { onData } = end;
@@ -202,16 +198,16 @@ test("megabytes both ways against readers that pause arrive as they were", async
     };
     return hash;
   });
-  for (let at = 0; at < said.length; at += 70_001) {
-    const piece = said.subarray(at, at + 70_001);
+  for (let at = 0; at < payload.length; at += 70_001) {
+    const piece = payload.subarray(at, at + 70_001);
     client.send(piece);
     server.send(piece);
   }
   client.end();
   server.end();
   await until(() => client.closed !== undefined && server.closed !== undefined, "both ends");
-  expect([client.bytesReceived, server.bytesReceived]).toEqual([said.length, said.length]);
-  expect(heard.map((hash) => hash.digest("hex"))).toEqual([hashOf(said), hashOf(said)]);
+  expect([client.bytesReceived, server.bytesReceived]).toEqual([payload.length, payload.length]);
+  expect(hashes.map((hash) => hash.digest("hex"))).toEqual([hashOf(payload), hashOf(payload)]);
   expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
 });
 

@@ -31,7 +31,7 @@ export interface OpaqueStreamDeps {
   onCut(): void;
   onOldPeer(): void;
   /** Undefined: the peer knows no links. */
-  linkOn(inner: Stream, target: MeshTarget | undefined): Stream | undefined;
+  makeResumable(inner: Stream, target: MeshTarget | undefined): Stream | undefined;
   /** Its owner is done with it, and the end has not gone out. */
   onLeaving(stream: OpaqueStream): void;
   onLeft(stream: OpaqueStream): void;
@@ -50,7 +50,7 @@ export class OpaqueStream implements Stream, StreamHandler {
   #peerEnd: "none" | "held" | "told" = "none";
   #ownEnd: "none" | "due" | "sent" = "none";
   /** Told once the end before it was. */
-  #death: CloseReason | undefined;
+  #pendingClose: CloseReason | undefined;
   #leaveTimer: Timer | undefined;
 
   constructor(deps: OpaqueStreamDeps, handler: StreamHandler) {
@@ -109,7 +109,7 @@ export class OpaqueStream implements Stream, StreamHandler {
     if (!this.#isPaused) return;
     this.#isPaused = false;
     this.#inner?.resume();
-    if (this.#peerEnd === "held") this.#deps.soon(() => this.#tellEnd());
+    if (this.#peerEnd === "held") this.#deps.soon(() => this.#reportEnd());
   }
 
   endWrite(): void {
@@ -181,7 +181,7 @@ export class OpaqueStream implements Stream, StreamHandler {
       this.handler.onOpen(this);
       return;
     }
-    const next = this.#deps.linkOn(inner, this.#target) ?? inner;
+    const next = this.#deps.makeResumable(inner, this.#target) ?? inner;
     this.#inner = next;
     this.#state = "passed_on";
     if (next === inner) this.#deps.onOldPeer();
@@ -199,15 +199,15 @@ export class OpaqueStream implements Stream, StreamHandler {
     if (reader.end > reader.start) this.handler.onData(this, bytes, reader.start, reader.end);
     if (!reader.hasEnded || this.#peerEnd !== "none") return;
     this.#peerEnd = "held";
-    this.#tellEnd();
+    this.#reportEnd();
   }
 
-  #tellEnd(): void {
+  #reportEnd(): void {
     if (this.#isPaused || this.#peerEnd !== "held" || this.#state !== "open") return;
     this.#peerEnd = "told";
     if (this.#ownEnd === "sent") this.#closeInOrder();
     else this.handler.onEnd(this);
-    if (this.#death !== undefined) this.#tellDeath(this.#death);
+    if (this.#pendingClose !== undefined) this.#reportClose(this.#pendingClose);
   }
 
   onWritable(): void {
@@ -230,12 +230,12 @@ export class OpaqueStream implements Stream, StreamHandler {
     if (this.#state !== "open") return;
     if (code === "ECONNRESET") this.#deps.onCut();
     this.#inner?.reset();
-    this.#tellDeath({ is: "failed", code });
+    this.#reportClose({ is: "failed", code });
   }
 
   onClose(_inner: Stream, reason: CloseReason): void {
     if (this.#state === "leaving") this.#left();
-    else if (this.#state === "opening") this.#tellDeath(reason);
+    else if (this.#state === "opening") this.#reportClose(reason);
     else if (this.#state === "open") this.#closed(reason);
   }
 
@@ -244,11 +244,11 @@ export class OpaqueStream implements Stream, StreamHandler {
     if (!this.#reader.hasEnded && reason.is === "ended") this.#deps.onCut();
     const code = "code" in reason ? reason.code : "ECONNRESET";
     const death: CloseReason = isInOrder ? { is: "ended" } : { is: "failed", code };
-    if (this.#peerEnd === "held") this.#death = death;
-    else this.#tellDeath(death);
+    if (this.#peerEnd === "held") this.#pendingClose = death;
+    else this.#reportClose(death);
   }
 
-  #tellDeath(reason: CloseReason): void {
+  #reportClose(reason: CloseReason): void {
     if (this.#state === "closed") return;
     this.#state = "closed";
     this.handler.onClose(this, reason);

@@ -53,7 +53,7 @@ function pair(
   /** Whoever sees the packets ends what one of the two receives. */
   const forgeEnd = (of: "client" | "server"): void => {
     if (under === undefined) throw new Error("nothing was accepted yet");
-    if (of === "server") under.suffer({ is: "peer_ends" });
+    if (of === "server") under.inject({ is: "peer_ends" });
     else under.endWrite();
   };
   const settle = (ms = 50): void => clock.pass(ms);
@@ -89,14 +89,14 @@ test("bytes in any pieces, both ways at once and slowly, arrive as they were, th
     const random = new SeededRandom(seed);
     const text = (length: number): string =>
       Array.from({ length }, () => String.fromCharCode(32 + random.unit() * 90)).join("");
-    const said = { client: "", server: "" };
+    const sent = { client: "", server: "" };
     for (let i = 0; i < 12; i++) {
       for (const [name, end] of [
         ["client", client],
         ["server", server],
       ] as const) {
         const piece = text(1 + Math.floor(random.unit() * 20_000));
-        said[name] += piece;
+        sent[name] += piece;
         end.send(piece);
         if (random.unit() < 0.3) end.stream?.pause();
         else end.stream?.resume();
@@ -108,7 +108,7 @@ test("bytes in any pieces, both ways at once and slowly, arrive as they were, th
     client.stream?.resume();
     server.stream?.resume();
     settle(2_000);
-    expect(server.text === said.client && client.text === said.server).toBe(true);
+    expect(server.text === sent.client && client.text === sent.server).toBe(true);
     expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
     expect(counts.cut).toBe(0);
   }

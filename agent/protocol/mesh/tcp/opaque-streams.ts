@@ -4,7 +4,7 @@ import type { Timers } from "../../../base/clock.ts";
 import type { DialTarget, Network, Scratch, Stream, StreamHandler } from "../../../base/net/net.ts";
 import { stageForOpaque } from "./data-frame.ts";
 import { OpaqueStream, type OpaqueStreamDeps } from "./opaque-stream.ts";
-import type { Links } from "./resumable-streams.ts";
+import type { ResumableStreams } from "./resumable-streams.ts";
 
 export interface OpaqueStreamsConfig {
   /** What the data path calls it, and what a peer of the older wire accepts. */
@@ -17,7 +17,7 @@ export interface OpaqueStreamsConfig {
 export interface OpaqueStreamsDeps {
   readonly network: Network;
   readonly timers: Timers;
-  readonly links?: Links;
+  readonly links?: ResumableStreams;
   /** Runs it after the events at hand, before the thread sleeps. */
   soon(task: () => void): void;
   /** A connection ended without its end frame: the peer's agent died, or somebody on the way ended it. */
@@ -49,7 +49,7 @@ export class OpaqueStreams implements Network {
         this.#stage ??= stageForOpaque();
         return this.#stage;
       },
-      linkOn: (inner, target) =>
+      makeResumable: (inner, target) =>
         inner.mesh !== undefined && inner.mesh.alpn === config.linkAlpn
           ? deps.links?.open(inner, { ...inner.mesh, alpn: config.alpn }, target)
           : undefined,
@@ -72,7 +72,7 @@ export class OpaqueStreams implements Network {
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
     const alpn = stream.mesh?.alpn;
     if (alpn === this.#config.alpn) this.#deps.onOldPeer();
-    const link = this.#deps.linkOn(stream, undefined);
+    const link = this.#deps.makeResumable(stream, undefined);
     if (link !== undefined) onStream(link);
     if (alpn !== this.#config.framedAlpn) return link !== undefined;
     const framed = new OpaqueStream(this.#deps, stream.handler);

@@ -1,10 +1,10 @@
 // The receiving half of a link. While its owner takes nothing, the connection is not read and TCP holds the peer back. Control frames then
 // wait behind data, so a link that stays stalled sends `stop` and reads what is under way into a backlog. It sends `go` once that is empty.
 import { concat } from "../../../base/bytes.ts";
-import { EDIT_ROOM } from "../../../base/net/net.ts";
+import { EDIT_HEADROOM } from "../../../base/net/net.ts";
 import type { Backlogs } from "./backlogs.ts";
 import { CONTROL } from "./control-frame.ts";
-import type { Wire } from "./transport.ts";
+import type { Transport } from "./transport.ts";
 
 const BLOCK_BYTES = 16_384;
 /** More than the socket buffers of both hosts hold with Linux's defaults (tcp_wmem 4 MiB, tcp_rmem 6 MiB). */
@@ -13,30 +13,30 @@ export const BACKLOG_BYTES_MAX = 32 << 20;
 const SLOW_BYTES = 1 << 20;
 
 /** A place from which a backlog is shown. Its contents do not survive a call. */
-export const stageForBacklog = (): Uint8Array => new Uint8Array(BLOCK_BYTES + EDIT_ROOM);
+export const stageForBacklog = (): Uint8Array => new Uint8Array(BLOCK_BYTES + EDIT_HEADROOM);
 
-export interface InflowDeps {
+export interface ReceiverDeps {
   readonly backlogs: Backlogs;
   backlogStage(): Uint8Array;
   soon(task: () => void): void;
   /** Calls look() twice a second, until that returns false. */
-  watchStall(inflow: Inflow): void;
+  watchStall(receiver: Receiver): void;
 }
 
-export interface InflowOwner {
-  readonly wire: Wire | undefined;
+export interface ReceiverOwner {
+  readonly transport: Transport | undefined;
   readonly peerAddress: string;
-  show(bytes: Uint8Array, start: number, end: number): void;
+  deliver(bytes: Uint8Array, start: number, end: number): void;
   /** Everything was shown, and the owner takes more. */
   onCaughtUp(): void;
 }
 
-export class Inflow {
+export class Receiver {
   /** Payload bytes since the link began, the backlog included. */
   received = 0;
   end: "none" | "held" | "told" = "none";
-  readonly #deps: InflowDeps;
-  readonly #owner: InflowOwner;
+  readonly #deps: ReceiverDeps;
+  readonly #owner: ReceiverOwner;
   #isPaused = false;
   /** Full blocks, except for the last. */
   #blocks: Uint8Array[] | undefined;
@@ -44,12 +44,12 @@ export class Inflow {
   /** `received` at the last look; -1: the link was not stalled then. */
   #mark = -1;
 
-  constructor(deps: InflowDeps, owner: InflowOwner) {
+  constructor(deps: ReceiverDeps, owner: ReceiverOwner) {
     this.#deps = deps;
     this.#owner = owner;
   }
 
-  get isHolding(): boolean {
+  get isBuffering(): boolean {
     return this.#isPaused || this.#blocks !== undefined;
   }
   get hasBacklog(): boolean {
@@ -58,16 +58,16 @@ export class Inflow {
 
   pause(): void {
     this.#isPaused = true;
-    const { wire } = this.#owner;
-    if (wire !== undefined && !wire.readsAhead) this.#stall(wire);
+    const { transport } = this.#owner;
+    if (transport !== undefined && !transport.readsAhead) this.#stall(transport);
   }
 
   resume(): void {
     if (!this.#isPaused) return;
     this.#isPaused = false;
-    const { wire } = this.#owner;
-    if (this.#blocks === undefined && this.end === "none" && wire?.hasToldStop === false)
-      wire.resume();
+    const { transport } = this.#owner;
+    if (this.#blocks === undefined && this.end === "none" && transport?.hasSentStop === false)
+      transport.resume();
     else this.catchUpSoon();
   }
 
@@ -75,17 +75,17 @@ export class Inflow {
     this.#deps.soon(() => this.#catchUp());
   }
 
-  take(wire: Wire, bytes: Uint8Array, start: number, end: number): void {
+  take(transport: Transport, bytes: Uint8Array, start: number, end: number): void {
     this.received += end - start;
-    if (!this.isHolding) {
-      this.#owner.show(bytes, start, end);
+    if (!this.isBuffering) {
+      this.#owner.deliver(bytes, start, end);
       return;
     }
-    this.hold(bytes.subarray(start, end));
-    if (!wire.readsAhead || !this.#hasRoom(wire)) this.#stall(wire);
+    this.addToBacklog(bytes.subarray(start, end));
+    if (!transport.readsAhead || !this.#hasRoom(transport)) this.#stall(transport);
   }
 
-  hold(bytes: Uint8Array): void {
+  addToBacklog(bytes: Uint8Array): void {
     for (let at = 0; at < bytes.length; ) {
       let last = this.#blocks?.at(-1);
       if (last === undefined || this.#lastBytes === BLOCK_BYTES) {
@@ -116,33 +116,33 @@ export class Inflow {
   }
 
   /** Reads on, as far as the backlogs have room. */
-  readAhead(wire: Wire): void {
-    wire.readsAhead = true;
-    if (this.#hasRoom(wire)) wire.resume();
+  readAhead(transport: Transport): void {
+    transport.readsAhead = true;
+    if (this.#hasRoom(transport)) transport.resume();
   }
 
   /** False: the connection is being read. */
-  look(): boolean {
-    const { wire } = this.#owner;
+  poll(): boolean {
+    const { transport } = this.#owner;
     const isSlow = this.#mark >= 0 && this.received - this.#mark < SLOW_BYTES;
-    const isStalled = wire?.isPaused === true && !wire.isMute;
+    const isStalled = transport?.isPaused === true && !transport.isMute;
     this.#mark = isStalled ? this.received : -1;
     if (!isStalled) return false;
     // One look passes between `stop` and reading on: otherwise the peer would refill the buffers before it has read the frame.
-    if (wire.hasToldStop || wire.readsAhead) this.readAhead(wire);
-    else if (isSlow && this.#hasRoom(wire)) {
-      wire.hasToldStop = true;
-      wire.send(CONTROL.stop);
+    if (transport.hasSentStop || transport.readsAhead) this.readAhead(transport);
+    else if (isSlow && this.#hasRoom(transport)) {
+      transport.hasSentStop = true;
+      transport.send(CONTROL.stop);
     }
     return true;
   }
 
-  #stall(wire: Wire): void {
-    wire.pause();
+  #stall(transport: Transport): void {
+    transport.pause();
     this.#deps.watchStall(this);
   }
 
-  #hasRoom({ isPausing }: Wire): boolean {
+  #hasRoom({ isPausing }: Transport): boolean {
     const own = (this.#blocks?.length ?? 0) * BLOCK_BYTES;
     return (
       own < BACKLOG_BYTES_MAX && this.#deps.backlogs.hasRoom(this.#owner.peerAddress, isPausing)
@@ -160,10 +160,10 @@ export class Inflow {
       stage.set(this.#blocks.shift() as Uint8Array);
       this.#count(-1);
       if (this.#blocks.length === 0) this.#blocks = undefined;
-      this.#owner.show(stage, 0, length);
+      this.#owner.deliver(stage, 0, length);
     }
-    if (this.isHolding) return;
-    this.#owner.wire?.resume();
+    if (this.isBuffering) return;
+    this.#owner.transport?.resume();
     this.#owner.onCaughtUp();
   }
 }

@@ -4,9 +4,9 @@ import type { Timer, Timers } from "../../../base/clock.ts";
 import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
 import { WAITS_MAX, waitMsOf } from "../../../base/net/relay-state.ts";
 import { CONTROL, type Control, type Resume, writeResume } from "./control-frame.ts";
-import { Wire, type WireDeps, type WireEvents } from "./transport.ts";
+import { Transport, type TransportDeps, type TransportEvents } from "./transport.ts";
 
-export interface RedialDeps extends WireDeps {
+export interface RedialDeps extends TransportDeps {
   readonly timers: Timers;
   /** Links that this thread has resumed, by the peer's address. */
   readonly progress: Map<string, number>;
@@ -17,7 +17,7 @@ export interface RedialDeps extends WireDeps {
 export type RedialFailure = "peer_gone" | "peer_refused" | "timeout";
 
 export interface RedialEvents {
-  onResumed(wire: Wire): void;
+  onResumed(transport: Transport): void;
   onNotResumed(reason: RedialFailure): void;
 }
 
@@ -26,7 +26,7 @@ const RETRY_MS_MAX = 1_000;
 /** The listener outlives an agent that is replaced. After these errors no agent is coming. */
 const FINAL = ["ECONNREFUSED", "EHOSTUNREACH", "ETIMEDOUT", "no_alpn", "wrong_identity"];
 
-export class Redial implements WireEvents {
+export class Redial implements TransportEvents {
   readonly #target: MeshTarget;
   readonly #resume: Resume;
   readonly #isAnnounced: boolean;
@@ -36,7 +36,7 @@ export class Redial implements WireEvents {
   #retry: Timer | undefined;
   #retryMs = FIRST_RETRY_MS;
   #attempt: Pick<Stream, "reset"> | undefined;
-  #wire: Wire | undefined;
+  #transport: Transport | undefined;
 
   constructor(
     link: Resume & { readonly target: MeshTarget; readonly isAnnounced: boolean },
@@ -72,21 +72,21 @@ export class Redial implements WireEvents {
     this.#attempt = this.#deps.dialResume(this.#target, {
       ...IGNORE,
       onOpen: (stream) => {
-        this.#wire = new Wire(stream, this, this.#deps);
-        this.#attempt = this.#wire;
-        this.#wire.send(CONTROL.resume, writeResume(this.#resume));
+        this.#transport = new Transport(stream, this, this.#deps);
+        this.#attempt = this.#transport;
+        this.#transport.send(CONTROL.resume, writeResume(this.#resume));
       },
       onClose: (_, reason) => this.onBreak("code" in reason ? reason.code : undefined),
     });
   }
 
   onControl({ kind }: Control): void {
-    const wire = this.#wire;
-    if (kind === CONTROL.accept && wire !== undefined) {
+    const transport = this.#transport;
+    if (kind === CONTROL.accept && transport !== undefined) {
       this.#limit.cancel();
       const { progress } = this.#deps;
       progress.set(this.#target.address, (progress.get(this.#target.address) ?? 0) + 1);
-      this.#events.onResumed(wire);
+      this.#events.onResumed(transport);
     }
     // The peer's old process may still be reading the old connection.
     else if (kind === CONTROL.unknown && this.#isAnnounced) this.#tryAgain();
@@ -113,7 +113,7 @@ export class Redial implements WireEvents {
   #endAttempt(): void {
     this.#attempt?.reset();
     this.#attempt = undefined;
-    this.#wire = undefined;
+    this.#transport = undefined;
   }
 
   #fail(reason: RedialFailure): void {

@@ -21,11 +21,11 @@ import {
   NO_BYTES,
 } from "../../../base/net/relay-state.ts";
 import { CONTROL, type Control, readId, writeId } from "./control-frame.ts";
-import { Inflow, type InflowDeps } from "./receiver.ts";
+import { Receiver, type ReceiverDeps } from "./receiver.ts";
 import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";
-import type { Wire, WireEvents } from "./transport.ts";
+import type { Transport, TransportEvents } from "./transport.ts";
 
-export interface LinkDeps extends InflowDeps, RedialDeps {
+export interface ResumableStreamDeps extends ReceiverDeps, RedialDeps {
   /** Unguessable. */
   newId(): string;
   /** A connection ended without an end frame. */
@@ -34,29 +34,29 @@ export interface LinkDeps extends InflowDeps, RedialDeps {
   onNotResumed(reason: RedialFailure): void;
 }
 
-export type LinkOrigin = Pick<MovedLink, "peer" | "peerAddress" | "peerPort" | "target">;
+export type StreamOrigin = Pick<MovedLink, "peer" | "peerAddress" | "peerPort" | "target">;
 
 /** A peer that does not tell the id within so many requests does not want the link kept. */
-const ASKS_MAX = 5;
+const ID_REQUESTS_MAX = 5;
 /** After a `decline`, up to so many calls of prepareMove() pass before the next `pause`. */
 const SKIPS_MAX = 64;
 
-export class Link implements MovableStream, WireEvents {
+export class ResumableStream implements MovableStream, TransportEvents {
   handler: StreamHandler = IGNORE;
   owner: LinkOwner | undefined;
-  wire: Wire | undefined;
+  transport: Transport | undefined;
   readonly mesh: MeshPeer;
   readonly peerAddress: string;
   readonly peerPort: number;
   readonly #target: MeshTarget | undefined;
-  readonly #deps: LinkDeps;
-  readonly #inflow: Inflow;
+  readonly #deps: ResumableStreamDeps;
+  readonly #receiver: Receiver;
   #id: string | undefined;
   #sent = 0;
   #ownEnd: MovedLink["ownEnd"] = "none";
   #isClosed = false;
   /** Reported after the end that came before it. */
-  #death: string | undefined;
+  #pendingError: string | undefined;
   #redial: Redial | undefined;
   #isAnnounced = false;
   #isKept = false;
@@ -66,78 +66,78 @@ export class Link implements MovableStream, WireEvents {
   #mayEndBare = false;
   /** One end can send no frames. */
   #isPinned = false;
-  #asks = 0;
+  #idRequests = 0;
   #declines = 0;
   #skips = 0;
 
-  constructor({ peer, peerAddress, peerPort, target }: LinkOrigin, deps: LinkDeps) {
+  constructor({ peer, peerAddress, peerPort, target }: StreamOrigin, deps: ResumableStreamDeps) {
     this.mesh = peer;
     this.peerAddress = peerAddress;
     this.peerPort = peerPort;
     this.#target = target;
     this.#deps = deps;
-    this.#inflow = new Inflow(deps, this);
+    this.#receiver = new Receiver(deps, this);
   }
 
   /** For a link that begins behind the head of a 101. `hasEnded`: our direction ended before. */
-  beginTunnel(wire: Wire, hasEnded: boolean): void {
-    this.wire = wire;
+  beginTunnel(transport: Transport, hasEnded: boolean): void {
+    this.transport = transport;
     this.#mayEndBare = this.#target === undefined;
     this.#isPinned = hasEnded;
-    wire.isMute = hasEnded;
+    transport.isMute = hasEnded;
     if (hasEnded) this.#ownEnd = "sent";
   }
 
   /** Continues a record. `wire`: the connection by which the peer asks to resume. goOn() follows, or reset(). */
-  restore(moved: MovedLink, unread: Uint8Array, wire: Wire | undefined): void {
+  restore(moved: MovedLink, unread: Uint8Array, transport: Transport | undefined): void {
     this.#id = moved.id;
     this.#sent = moved.sent;
     this.#ownEnd = moved.ownEnd;
     this.#isAnnounced = moved.isAnnounced;
-    this.#inflow.received = moved.received;
-    this.#inflow.end = moved.hasPeerEnded ? "held" : "none";
-    this.#inflow.hold(unread);
-    if (wire !== undefined) this.#attach(wire, false);
+    this.#receiver.received = moved.received;
+    this.#receiver.end = moved.hasPeerEnded ? "held" : "none";
+    this.#receiver.addToBacklog(unread);
+    if (transport !== undefined) this.#attach(transport, false);
   }
 
   /** The restored link has its owner. */
-  goOn(): void {
+  activate(): void {
     if (this.#isClosed) return;
-    this.#inflow.catchUpSoon();
-    const { wire } = this;
-    if (wire === undefined) this.#detached();
+    this.#receiver.catchUpSoon();
+    const { transport } = this;
+    if (transport === undefined) this.#detached();
     else {
       this.owner?.freeze();
-      wire.send(CONTROL.accept);
-      this.#greet(wire);
+      transport.send(CONTROL.accept);
+      this.#greet(transport);
     }
   }
 
   get localEnd(): string | undefined {
-    return this.wire?.inner.localEnd;
+    return this.transport?.inner.localEnd;
   }
   get isOpen(): boolean {
     return !this.#isClosed;
   }
   get #isComplete(): boolean {
-    return this.#ownEnd === "sent" && this.#inflow.end !== "none";
+    return this.#ownEnd === "sent" && this.#receiver.end !== "none";
   }
 
   // ---- calls of the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    const { wire } = this;
-    if (wire === undefined || this.#ownEnd !== "none") return 0;
-    const taken = wire.write(bytes, start, end);
-    this.#sent += taken;
-    if (wire.isPausing) this.#deps.soon(() => this.#endPause());
-    return taken;
+    const { transport } = this;
+    if (transport === undefined || this.#ownEnd !== "none") return 0;
+    const written = transport.write(bytes, start, end);
+    this.#sent += written;
+    if (transport.isPausing) this.#deps.soon(() => this.#endPause());
+    return written;
   }
   pause(): void {
-    this.#inflow.pause();
+    this.#receiver.pause();
   }
   resume(): void {
-    this.#inflow.resume();
+    this.#receiver.resume();
   }
 
   endWrite(): void {
@@ -147,65 +147,67 @@ export class Link implements MovableStream, WireEvents {
   }
 
   close(): void {
-    if (this.wire?.isWritingFrame !== true) this.endWrite();
-    if (this.#ownEnd === "sent") this.#takeWire()?.finish();
+    if (this.transport?.isWritingFrame !== true) this.endWrite();
+    if (this.#ownEnd === "sent") this.#takeTransport()?.finish();
     this.reset();
   }
 
   reset(): void {
     this.#shut();
-    const wire = this.#takeWire();
-    if (wire === undefined) return;
-    const mayPeerWait = wire.hasToldKept || wire.isPausing || !wire.isSettled;
-    if (mayPeerWait) wire.abort();
-    else wire.reset();
+    const transport = this.#takeTransport();
+    if (transport === undefined) return;
+    const mayPeerWait = transport.hasSentKept || transport.isPausing || !transport.isSettled;
+    if (mayPeerWait) transport.abort();
+    else transport.reset();
   }
 
   #shut(): void {
     this.#isClosed = true;
-    this.#inflow.clear();
+    this.#receiver.clear();
     this.#redial?.cancel();
     this.#redial = undefined;
   }
 
-  #takeWire(): Wire | undefined {
-    const { wire } = this;
-    this.wire = undefined;
-    return wire;
+  #takeTransport(): Transport | undefined {
+    const { transport } = this;
+    this.transport = undefined;
+    return transport;
   }
 
   // ---- moving
 
   get canMove(): boolean {
-    return !this.#isClosed && !this.#isPinned && this.#death === undefined;
+    return !this.#isClosed && !this.#isPinned && this.#pendingError === undefined;
   }
 
   prepareMove(): boolean {
     this.#isLeaving = true;
-    const { wire } = this;
-    if (wire !== undefined && !wire.isPausing && this.#skips-- <= 0) this.#pauseWire(wire);
-    return wire === undefined;
+    const { transport } = this;
+    if (transport !== undefined && !transport.isPausing && this.#skips-- <= 0)
+      this.#pauseTransport(transport);
+    return transport === undefined;
   }
 
   moveOut(): MovedEnd {
-    assert(this.wire === undefined, "a link moves while it has a connection");
-    const unread = this.#inflow.takeBacklog();
+    assert(this.transport === undefined, "a link moves while it has a connection");
+    const unread = this.#receiver.takeBacklog();
     this.#shut();
     return { end: this.#record(this.#isAnnounced), unsent: NO_BYTES, unread };
   }
 
-  describeKept(): MovedLink | "later" | "never" {
+  checkpoint(): MovedLink | "later" | "never" {
     // A gateway between networks resets connections when the host behind it dies, so a reset proves nothing there.
-    if (!this.canMove || this.#isComplete || this.#target?.far !== undefined) return "never";
-    const { wire } = this;
-    if (wire?.isPausing === true || this.#inflow.hasBacklog) return "later";
-    if (wire !== undefined) this.#tellId(wire);
+    if (!this.canMove || this.#isComplete || this.#target?.crossNetwork !== undefined)
+      return "never";
+    const { transport } = this;
+    if (transport?.isPausing === true || this.#receiver.hasBacklog) return "later";
+    if (transport !== undefined) this.#sendId(transport);
     if (this.#id !== undefined) return this.#record(false);
-    wire?.send(CONTROL.askId);
-    return ++this.#asks > ASKS_MAX ? "never" : "later";
+    transport?.send(CONTROL.requestId);
+    return ++this.#idRequests > ID_REQUESTS_MAX ? "never" : "later";
   }
 
-  markKept(): void {
+  markCheckpointed(): void {
     this.#isKept = true;
     this.#sync();
   }
@@ -216,50 +218,50 @@ export class Link implements MovableStream, WireEvents {
     return {
       is: "link",
       ...{ id: this.#id ?? "", peer, peerAddress, peerPort, target: this.#target },
-      ...{ sent: this.#sent, received: this.#inflow.received, ownEnd, isAnnounced },
-      hasPeerEnded: this.#inflow.end !== "none",
+      ...{ sent: this.#sent, received: this.#receiver.received, ownEnd, isAnnounced },
+      hasPeerEnded: this.#receiver.end !== "none",
     };
   }
 
-  #tellId(wire: Wire): void {
-    if (this.#target === undefined || wire.hasToldId) return;
+  #sendId(transport: Transport): void {
+    if (this.#target === undefined || transport.hasSentId) return;
     this.#id ??= this.#deps.newId();
-    wire.hasToldId = true;
-    wire.send(CONTROL.id, writeId(this.#id));
+    transport.hasSentId = true;
+    transport.send(CONTROL.id, writeId(this.#id));
   }
 
-  #pauseWire(wire: Wire): void {
+  #pauseTransport(transport: Transport): void {
     this.owner?.freeze();
-    this.#tellId(wire);
-    wire.send(CONTROL.pause);
-    wire.isPausing = true;
-    this.#inflow.readAhead(wire);
+    this.#sendId(transport);
+    transport.send(CONTROL.pause);
+    transport.isPausing = true;
+    this.#receiver.readAhead(transport);
   }
 
-  #heardPause(wire: Wire): void {
-    if (wire.isMute) return;
+  #onPeerPause(transport: Transport): void {
+    if (transport.isMute) return;
     const canResume = this.#target !== undefined || this.owner?.canPark === true;
-    if (!wire.isPausing && !canResume) {
-      wire.send(CONTROL.decline);
+    if (!transport.isPausing && !canResume) {
+      transport.send(CONTROL.decline);
       return;
     }
-    wire.hasPeerPaused = true;
+    transport.hasPeerPaused = true;
     if (this.#target === undefined && this.#id === undefined) this.#fail("EPROTO");
-    else if (!wire.isPausing) this.#pauseWire(wire);
+    else if (!transport.isPausing) this.#pauseTransport(transport);
     this.#endPause();
   }
 
   #endPause(): void {
-    const { wire } = this;
-    if (wire === undefined || !wire.hasPeerPaused || !wire.isFlushed) return;
-    this.#takeWire()?.finish();
+    const { transport } = this;
+    if (transport === undefined || !transport.hasPeerPaused || !transport.isFlushed) return;
+    this.#takeTransport()?.finish();
     this.#isAnnounced = true;
     this.#detached();
   }
 
-  #declined(wire: Wire): void {
-    wire.isPausing = false;
-    wire.readsAhead = wire.hasToldStop;
+  #declined(transport: Transport): void {
+    transport.isPausing = false;
+    transport.readsAhead = transport.hasSentStop;
     this.#skips = Math.min(SKIPS_MAX, 2 ** this.#declines++);
     this.#flowOn();
   }
@@ -273,13 +275,13 @@ export class Link implements MovableStream, WireEvents {
       this.#deps.soon(() => this.#park());
       return;
     }
-    const offsets = { sent: this.#sent, received: this.#inflow.received };
+    const offsets = { sent: this.#sent, received: this.#receiver.received };
     const link = { id, ...offsets, target, isAnnounced: this.#isAnnounced };
     this.#redial = new Redial(link, this.#deps, {
-      onResumed: (wire) => {
+      onResumed: (transport) => {
         this.#redial = undefined;
-        this.#attach(wire, true);
-        this.#greet(wire);
+        this.#attach(transport, true);
+        this.#greet(transport);
         this.#flowOn();
       },
       onNotResumed: (reason) => {
@@ -295,20 +297,20 @@ export class Link implements MovableStream, WireEvents {
     else this.#fail("ECONNRESET");
   }
 
-  #attach(wire: Wire, isSettled: boolean): void {
-    this.wire = wire;
-    wire.events = this;
-    wire.isSettled = isSettled;
-    wire.isStopped = true;
-    wire.hasToldId = true;
+  #attach(transport: Transport, isSettled: boolean): void {
+    this.transport = transport;
+    transport.events = this;
+    transport.isSettled = isSettled;
+    transport.isStopped = true;
+    transport.hasSentId = true;
   }
 
   /** The first frame on a resumed connection tells whether the peer may send. */
-  #greet(wire: Wire): void {
-    wire.hasToldStop = this.#inflow.isHolding;
-    wire.readsAhead = wire.hasToldStop;
-    wire.resume();
-    wire.send(wire.hasToldStop ? CONTROL.stop : CONTROL.go);
+  #greet(transport: Transport): void {
+    transport.hasSentStop = this.#receiver.isBuffering;
+    transport.readsAhead = transport.hasSentStop;
+    transport.resume();
+    transport.send(transport.hasSentStop ? CONTROL.stop : CONTROL.go);
     this.#deps.onResumed();
   }
 
@@ -320,44 +322,45 @@ export class Link implements MovableStream, WireEvents {
 
   /** Sends the frames that the link's state calls for. */
   #sync(): void {
-    const { wire } = this;
-    if (wire === undefined || wire.isPausing || !wire.isSettled) return;
-    if (this.#isKept && !wire.hasToldKept) {
-      wire.hasToldKept = true;
-      wire.send(CONTROL.kept);
+    const { transport } = this;
+    if (transport === undefined || transport.isPausing || !transport.isSettled) return;
+    if (this.#isKept && !transport.hasSentKept) {
+      transport.hasSentKept = true;
+      transport.send(CONTROL.kept);
     }
-    if (wire.hasToldStop && !this.#inflow.isHolding) {
-      wire.hasToldStop = false;
-      wire.readsAhead = false;
-      wire.send(CONTROL.go);
+    if (transport.hasSentStop && !this.#receiver.isBuffering) {
+      transport.hasSentStop = false;
+      transport.readsAhead = false;
+      transport.send(CONTROL.go);
     }
     if (this.#ownEnd !== "due") return;
     this.#ownEnd = "sent";
-    wire.sendEnd();
+    transport.sendEnd();
     if (!this.#isComplete) return;
-    this.#takeWire()?.finish();
-    this.#deps.soon(() => this.#tellEnd());
+    this.#takeTransport()?.finish();
+    this.#deps.soon(() => this.#reportEnd());
   }
 
   // ---- events of the wire and the inflow
 
   onBytes(): void {
     this.#mayEndBare = false;
-    const { wire } = this;
-    if (wire === undefined || wire.isSettled) return;
-    wire.isSettled = true;
-    if (!wire.isPausing) this.#flowOn();
+    const { transport } = this;
+    if (transport === undefined || transport.isSettled) return;
+    transport.isSettled = true;
+    if (!transport.isPausing) this.#flowOn();
   }
   onPayload(bytes: Uint8Array, start: number, end: number): void {
-    if (this.#inflow.end !== "none" || this.wire?.hasPeerPaused === true) this.#fail("EPROTO");
-    else if (this.wire !== undefined) this.#inflow.take(this.wire, bytes, start, end);
+    if (this.#receiver.end !== "none" || this.transport?.hasPeerPaused === true)
+      this.#fail("EPROTO");
+    else if (this.transport !== undefined) this.#receiver.take(this.transport, bytes, start, end);
   }
-  show(bytes: Uint8Array, start: number, end: number): void {
+  deliver(bytes: Uint8Array, start: number, end: number): void {
     this.handler.onData(this, bytes, start, end);
   }
   onCaughtUp(): void {
     this.#sync();
-    this.#tellEnd();
+    this.#reportEnd();
   }
   onRoom(): void {
     if (!this.#isClosed) this.handler.onWritable(this);
@@ -365,88 +368,91 @@ export class Link implements MovableStream, WireEvents {
   }
 
   onEndFrame(): void {
-    if (this.#inflow.end === "none") this.#inflow.end = "held";
+    if (this.#receiver.end === "none") this.#receiver.end = "held";
     if (this.#isComplete) {
-      this.#takeWire()?.finish();
+      this.#takeTransport()?.finish();
       this.owner?.thaw();
     }
-    this.#tellEnd();
+    this.#reportEnd();
   }
 
   onControl(control: Control): void {
-    const { wire } = this;
+    const { transport } = this;
     const { kind } = control;
-    if (wire === undefined) return;
-    if (kind === CONTROL.stop) wire.isStopped = true;
+    if (transport === undefined) return;
+    if (kind === CONTROL.stop) transport.isStopped = true;
     else if (kind === CONTROL.go) {
-      wire.isStopped = false;
+      transport.isStopped = false;
       this.onRoom();
-    } else if (kind === CONTROL.kept) wire.isPeerKept = this.#target?.far === undefined;
-    else if (kind === CONTROL.pause) this.#heardPause(wire);
+    } else if (kind === CONTROL.kept)
+      transport.isPeerKept = this.#target?.crossNetwork === undefined;
+    else if (kind === CONTROL.pause) this.#onPeerPause(transport);
     else if (kind === CONTROL.abort) this.#fail("ECONNRESET");
-    else if (!this.#takeOneWay(wire, control)) this.#fail("EPROTO");
+    else if (!this.#takeOneWay(transport, control)) this.#fail("EPROTO");
   }
 
   /** Frames that only one of the two ends sends. False: this one is out of place. */
-  #takeOneWay(wire: Wire, { kind, body }: Control): boolean {
+  #takeOneWay(transport: Transport, { kind, body }: Control): boolean {
     if (this.#target === undefined) {
       if (kind !== CONTROL.id || this.#id !== undefined) return false;
       this.#id = readId(body);
-    } else if (kind === CONTROL.askId) {
-      if (this.#target.far === undefined) this.#tellId(wire);
-    } else if (kind === CONTROL.decline && wire.isPausing && !wire.hasPeerPaused)
-      this.#declined(wire);
+    } else if (kind === CONTROL.requestId) {
+      if (this.#target.crossNetwork === undefined) this.#sendId(transport);
+    } else if (kind === CONTROL.decline && transport.isPausing && !transport.hasPeerPaused)
+      this.#declined(transport);
     else return false;
     return true;
   }
 
   onBreak(code: string | undefined): void {
-    const { wire } = this;
-    if (wire === undefined) return;
+    const { transport } = this;
+    if (transport === undefined) return;
     if (code === undefined && this.#mayEndBare) {
       this.#isPinned = true;
-      if (wire.isPausing) this.#declined(wire);
+      if (transport.isPausing) this.#declined(transport);
       this.onEndFrame();
-    } else if (this.#mayWait(wire, code)) {
-      this.#takeWire()?.reset();
-      if (wire.isSettled) this.#isAnnounced = wire.hasPeerPaused;
+    } else if (this.#mayWait(transport, code)) {
+      this.#takeTransport()?.reset();
+      if (transport.isSettled) this.#isAnnounced = transport.hasPeerPaused;
       this.#detached();
     } else if (code !== undefined) this.#fail(code);
-    else if (this.#inflow.end === "none") {
+    else if (this.#receiver.end === "none") {
       this.#deps.onCut();
       this.#fail("ECONNRESET");
     }
   }
 
   /** A timeout means that the peer's host is gone, and is reported at once. A reset or an end comes from a kernel that is alive. */
-  #mayWait(wire: Wire, code: string | undefined): boolean {
+  #mayWait(transport: Transport, code: string | undefined): boolean {
     const isHostAlive = code === undefined || code === "ECONNRESET" || code === "EPIPE";
-    const isExpected = wire.isPeerKept || wire.hasPeerPaused || !wire.isSettled;
+    const isExpected = transport.isPeerKept || transport.hasPeerPaused || !transport.isSettled;
     const canResume = this.#id !== undefined && !this.#isPinned;
-    return isHostAlive && isExpected && canResume && !(wire.isSettled && wire.isMissingBytes);
+    return (
+      isHostAlive && isExpected && canResume && !(transport.isSettled && transport.isMissingBytes)
+    );
   }
 
   #fail(code: string): void {
-    this.#takeWire()?.reset();
+    this.#takeTransport()?.reset();
     if (this.#isClosed) return;
-    this.#death = code;
-    if (this.#inflow.end !== "held") this.#die(code);
-    else this.#tellEnd();
+    this.#pendingError = code;
+    if (this.#receiver.end !== "held") this.#die(code);
+    else this.#reportEnd();
   }
 
-  #tellEnd(): void {
-    const inflow = this.#inflow;
-    if (this.#isClosed || inflow.end === "none") return;
-    if (inflow.end === "held") {
-      if (inflow.isHolding) return;
-      inflow.end = "told";
+  #reportEnd(): void {
+    const receiver = this.#receiver;
+    if (this.#isClosed || receiver.end === "none") return;
+    if (receiver.end === "held") {
+      if (receiver.isBuffering) return;
+      receiver.end = "told";
       if (this.#ownEnd !== "sent") this.handler.onEnd(this);
     }
     if (this.#isClosed) return;
     if (this.#ownEnd === "sent") {
       this.#shut();
       this.handler.onClose(this, { is: "ended" });
-    } else if (this.#death !== undefined) this.#die(this.#death);
+    } else if (this.#pendingError !== undefined) this.#die(this.#pendingError);
   }
 
   #die(code: string): void {

@@ -7,7 +7,7 @@ import type { CloseReason, Stream, StreamHandler } from "../../../base/net/net.t
 import { CONTROL, type Control, type ControlKind, writeControl } from "./control-frame.ts";
 import { HEADER_BYTES, OpaqueFrameReader, OpaqueFrameWriter } from "./data-frame.ts";
 
-export interface WireEvents {
+export interface TransportEvents {
   /** Comes before the other events of the same bytes. */
   onBytes?(): void;
   onPayload(bytes: Uint8Array, start: number, end: number): void;
@@ -18,11 +18,11 @@ export interface WireEvents {
   onBreak(code: string | undefined): void;
 }
 
-export interface WireDeps {
+export interface TransportDeps {
   stage(): Uint8Array;
   /** Calls expire() after `limitMs`, unless onFinished() comes first. */
-  onFinishing(wire: Wire, limitMs: number): void;
-  onFinished(wire: Wire): void;
+  onFinishing(transport: Transport, limitMs: number): void;
+  onFinished(transport: Transport): void;
 }
 
 /** How long a peer may take to read the rest. */
@@ -31,10 +31,10 @@ const ABORT_MS = 1_000;
 const END = 0;
 const END_FRAME = new Uint8Array(HEADER_BYTES);
 
-export class Wire implements StreamHandler {
-  events: WireEvents;
+export class Transport implements StreamHandler {
+  events: TransportEvents;
   readonly inner: Stream;
-  readonly #deps: WireDeps;
+  readonly #deps: TransportDeps;
   readonly #reader = new OpaqueFrameReader(true);
   readonly #writer = new OpaqueFrameWriter();
   #state: "open" | "finishing" | "aborting" | "closed" = "open";
@@ -51,17 +51,17 @@ export class Wire implements StreamHandler {
   /** False on a resumed connection until the end that dialled has confirmed it. */
   isSettled = true;
   isStopped = false;
-  hasToldStop = false;
+  hasSentStop = false;
   /** The connection is read although the link's owner takes nothing. */
   readsAhead = false;
-  hasToldId = false;
-  hasToldKept = false;
+  hasSentId = false;
+  hasSentKept = false;
   isPeerKept = false;
   isPausing = false;
   hasPeerPaused = false;
 
   /** `preface`: bytes that go out before the first frame. */
-  constructor(inner: Stream, events: WireEvents, deps: WireDeps, preface?: Uint8Array) {
+  constructor(inner: Stream, events: TransportEvents, deps: TransportDeps, preface?: Uint8Array) {
     this.inner = inner;
     this.events = events;
     this.#deps = deps;
@@ -91,9 +91,9 @@ export class Wire implements StreamHandler {
     const mayBegin = !this.isStopped && !this.isPausing;
     if (mayBegin && this.isFlushed) return this.#writer.write(inner, bytes, start, end, stage);
     const frameEnd = Math.min(end, start + this.#writer.frameBytesLeft);
-    const taken = this.#writer.write(inner, bytes, start, frameEnd, stage);
-    if (!this.#flush() || !mayBegin || start + taken < frameEnd) return taken;
-    return taken + this.#writer.write(inner, bytes, frameEnd, end, stage);
+    const written = this.#writer.write(inner, bytes, start, frameEnd, stage);
+    if (!this.#flush() || !mayBegin || start + written < frameEnd) return written;
+    return written + this.#writer.write(inner, bytes, frameEnd, end, stage);
   }
 
   send(kind: ControlKind, body?: Uint8Array): void {
@@ -120,8 +120,8 @@ export class Wire implements StreamHandler {
         this.#due = undefined;
       }
       const out = this.#out;
-      const taken = this.inner.write(out, 0, out.length);
-      this.#out = taken < out.length ? out.subarray(taken) : undefined;
+      const written = this.inner.write(out, 0, out.length);
+      this.#out = written < out.length ? out.subarray(written) : undefined;
       if (this.#out !== undefined) return false;
     }
     return true;
@@ -196,11 +196,11 @@ export class Wire implements StreamHandler {
     reader.controls = undefined;
     if (this.#state === "finishing") {
       if (!isSound || reader.end > reader.start) this.reset(); // as a closed socket does
-    } else if (isSound) this.#tell(bytes, reader.hasEnded && !hadEnded, controls);
+    } else if (isSound) this.#dispatch(bytes, reader.hasEnded && !hadEnded, controls);
     else this.#break("EPROTO");
   }
 
-  #tell(bytes: Uint8Array, hasEnded: boolean, controls: readonly Control[] | undefined): void {
+  #dispatch(bytes: Uint8Array, hasEnded: boolean, controls: readonly Control[] | undefined): void {
     const { start, end } = this.#reader;
     this.events.onBytes?.();
     if (end > start && this.isOpen) this.events.onPayload(bytes, start, end);

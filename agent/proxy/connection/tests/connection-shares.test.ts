@@ -1,13 +1,13 @@
 // What a caller can do to others when the agent has all the connections it may have.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import {
-  answering,
   app,
-  ask,
   GET,
   ok,
+  responding,
+  sendRequest,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import { Http2End } from "../../../../test/support/http/http2-end.ts";
@@ -113,7 +113,7 @@ test("connections of a trusted proxy count for the clients that it names: one cl
     const mesh = meshOf();
     mesh.swapServer(serverWith({ trustedProxies }));
     app(mesh, (end) => (end.text.includes("/wait") ? undefined : ok()));
-    const ask = (client: string, path: string): TextEnd => {
+    const send = (client: string, path: string): TextEnd => {
       const end = fromOutside("10.0.0.9")(mesh);
       settle(mesh);
       end.send(`GET ${path} HTTP/1.1\r\nhost: a\r\nx-forwarded-for: ${client}\r\n\r\n`);
@@ -121,10 +121,10 @@ test("connections of a trusted proxy count for the clients that it names: one cl
       return end;
     };
     for (let i = 0; i < MANY; i++) {
-      const { hasEnded, stream } = ask("192.0.2.1", "/wait");
+      const { hasEnded, stream } = send("192.0.2.1", "/wait");
       if (hasEnded) stream?.close();
     }
-    return ask("192.0.2.2", "/").text === ok();
+    return send("192.0.2.2", "/").text === ok();
   };
   expect([isServed(1), isServed(undefined)]).toEqual([true, false]);
 });
@@ -135,7 +135,7 @@ describe("silent connections beyond the limit", () => {
       const mesh = meshOf();
       app(
         mesh,
-        answering(() => ok()),
+        responding(() => ok()),
       );
       const before = others.map((dial) => ({ dial, end: dial(mesh) }));
       settle(mesh);
@@ -174,13 +174,13 @@ test("tunnels of HBONE in which nothing is said keep nobody out", () => {
     const mesh = meshOf(protocol);
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const end = new Http2End("client");
     const peer = { identity: CLIENT_ID, serverName: "", alpn: "h2", as: SERVER_ID };
-    const [near, far] = mesh.server.network.accept(end, { address: "10.0.0.7", mesh: peer });
-    end.attach(far);
-    mesh.server.plane.acceptTunnels(near, (one) => serveHbone(mesh.server.plane, near, one));
+    const [local, remote] = mesh.server.network.accept(end, { address: "10.0.0.7", mesh: peer });
+    end.attach(remote);
+    mesh.server.plane.acceptTunnels(local, (one) => serveHbone(mesh.server.plane, local, one));
     for (let i = 0; i < MANY; i++) {
       const fields = [
         [":method", "CONNECT"],
@@ -232,15 +232,15 @@ describe("never dropped for others", () => {
     const greeted = fromWorkload(0, TCP)(mesh);
     settle(mesh);
     greets = false;
-    const asked = fromWorkload(0, TCP)(mesh);
-    asked.send("hello ");
+    const clientFirst = fromWorkload(0, TCP)(mesh);
+    clientFirst.send("hello ");
     settle(mesh);
     const silent = many(mesh, fromWorkload(0, TCP));
     many(mesh, fromWorkload(1, TCP));
     greeted.send("one");
-    asked.send("two");
+    clientFirst.send("two");
     settle(mesh);
-    expect([greeted.text, asked.text]).toEqual([
+    expect([greeted.text, clientFirst.text]).toEqual([
       "welcome you said one",
       "you said hello you said two",
     ]);
@@ -252,7 +252,7 @@ test("half a request head is silence", () => {
   const mesh = meshOf();
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   for (const end of many(mesh, fromWorkload(1))) end.send("GET / HTTP/1.1\r\nhost: a\r\n");
   settle(mesh);
@@ -263,7 +263,7 @@ test("a caller whose connections all had a request is refused at the limit; othe
   const mesh = meshOf();
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   for (let i = 0; i < LIMIT; i++) expect(request(mesh, fromWorkload(1))).toBe(ok());
   expect(isOpen(fromWorkload(1)(mesh))).toBe(true); // told in a moment
@@ -284,7 +284,7 @@ test("a user of no workload that uses every connection keeps no other user out",
   const mesh = meshOf("http", () => user);
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const dial = fromWorkload("none");
   for (let i = 0; i < LIMIT; i++) expect(request(mesh, dial)).toBe(ok());
@@ -300,7 +300,7 @@ test("silent connections on one thread make room on another", () => {
   const mesh = new MeshFixture();
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const slots = new SharedSlots(new ArrayBuffer(4096));
   const threads: Host[] = [];
@@ -338,12 +338,12 @@ test("every count is zero again once all connections have ended", () => {
   const mesh = meshOf("auto");
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const dials = [fromWorkload(0), fromWorkload(1, TCP), fromWorkload("none")];
   for (const dial of dials) for (const end of many(mesh, dial)) if (isOpen(end)) end.send(GET);
   for (const dial of [fromHost("10.0.0.7"), fromOutside("10.0.0.8")]) many(mesh, dial);
-  ask(mesh);
+  sendRequest(mesh);
   for (const { plane } of [mesh.client, mesh.server]) plane.drain();
   settle(mesh, 60_000);
   const { first, count } = mesh.client.plane.config.callerSlots;
@@ -354,7 +354,7 @@ test("every count is zero again once all connections have ended", () => {
 });
 
 test("clients of one load balancer are told apart: one that has all connections keeps no other out", () => {
-  const world = new EdgeWorld(
+  const world = new GatewayMesh(
     `
 apiVersion: networking.istio.io/v1
 kind: Gateway

@@ -20,11 +20,11 @@ const CHUNKED = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
 function pipelined(way: Way, second = SECOND): Hop {
   const hop = new Hop(undefined, { way });
   hop.client.stream?.pause();
-  return hop.say(FIRST + second).answer(OK);
+  return hop.send(FIRST + second).respond(OK);
 }
 
-function breakAnswer(hop: Hop, text = BEGUN): void {
-  hop.answer(text).apps[0]?.stream?.reset();
+function breakResponse(hop: Hop, text = BEGUN): void {
+  hop.respond(text).apps[0]?.stream?.reset();
   hop.pass();
 }
 
@@ -44,8 +44,8 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
     ["to HTTP/1.0", SECOND.replace("1.1", "1.0"), CHUNKED + "1\r\na\r\n".repeat(100)],
   ])("a broken answer %s does not discard the answer before it", (name, second, text) => {
     const hop = pipelined(way, second);
-    if (name === "with a bad chunk") hop.answer(text).answer("x\r\n");
-    else breakAnswer(hop, text);
+    if (name === "with a bad chunk") hop.respond(text).respond("x\r\n");
+    else breakResponse(hop, text);
     expectFirstThenReset(hop);
   });
 
@@ -57,8 +57,8 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
 
   test("a client that never reads is reset after a bounded time, whatever it sends", () => {
     const hop = pipelined(way);
-    breakAnswer(hop);
-    hop.pass(RESET_DELAY_MAX_MS - 2_000).say(FIRST);
+    breakResponse(hop);
+    hop.pass(RESET_DELAY_MAX_MS - 2_000).send(FIRST);
     expect(hop.wasCut).toBe(false);
     expect(hop.pass(2_000).wasCut).toBe(true);
     expect(hop.seen.match(/GET /g)).toHaveLength(2);
@@ -66,9 +66,9 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
   });
 
   test("a client that has the earlier answer is reset at once, even if it does not read", () => {
-    const hop = new Hop(undefined, { way }).say(FIRST).answer(OK);
+    const hop = new Hop(undefined, { way }).send(FIRST).respond(OK);
     hop.client.stream?.pause();
-    breakAnswer(hop.say(SECOND));
+    breakResponse(hop.send(SECOND));
     expect(hop.wasCut).toBe(true);
     hop.expectNothingLeft();
   });

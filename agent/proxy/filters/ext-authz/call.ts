@@ -2,31 +2,31 @@
 import { type CloseReason, IGNORE, type Stream } from "../../../base/net/net.ts";
 
 /** Of an answer, its head included. The rest of a longer one is not read. */
-const ANSWER_BYTES_MAX = 262_144;
+const RESPONSE_BYTES_MAX = 262_144;
 /** Most answers are one head and one small message. */
-const ANSWER_BYTES_FIRST = 1_024;
+const RESPONSE_BYTES_INITIAL = 1_024;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
-export interface OutsideCallDeps {
+export interface ProviderCallDeps {
   /** Runs it after the event at hand. */
   soon(task: () => void): void;
 }
 
 /** The program's end is nobody's: what is written to it is the answer. */
-export class OutsideCall implements Stream {
+export class ProviderCall implements Stream {
   handler = IGNORE;
   isOpen = true;
   readonly mesh = undefined;
   readonly peerAddress = "127.0.0.1";
   readonly peerPort = 0;
-  readonly #deps: OutsideCallDeps;
-  readonly #done: (answer: Uint8Array) => void;
-  #answer = new Uint8Array(ANSWER_BYTES_FIRST);
+  readonly #deps: ProviderCallDeps;
+  readonly #done: (response: Uint8Array) => void;
+  #response = new Uint8Array(RESPONSE_BYTES_INITIAL);
   #end = 0;
   #isDone = false;
 
   /** `done` is called once, later: with all that came until the connection ended, be it whole or not. */
-  constructor(deps: OutsideCallDeps, done: (answer: Uint8Array) => void) {
+  constructor(deps: ProviderCallDeps, done: (response: Uint8Array) => void) {
     this.#deps = deps;
     this.#done = done;
   }
@@ -52,13 +52,13 @@ export class OutsideCall implements Stream {
   #finish(): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    const answer = this.#answer.subarray(0, this.#end);
-    this.#deps.soon(() => this.#done(answer));
+    const response = this.#response.subarray(0, this.#end);
+    this.#deps.soon(() => this.#done(response));
   }
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    const stop = Math.min(end, start + ANSWER_BYTES_MAX - this.#end);
-    this.#keep(bytes, start, stop);
+    const stop = Math.min(end, start + RESPONSE_BYTES_MAX - this.#end);
+    this.#append(bytes, start, stop);
     if (stop < end) {
       this.#finish();
       this.#deps.soon(() => this.#hangUp());
@@ -66,14 +66,14 @@ export class OutsideCall implements Stream {
     return end - start;
   }
 
-  #keep(bytes: Uint8Array, start: number, end: number): void {
+  #append(bytes: Uint8Array, start: number, end: number): void {
     const length = this.#end + end - start;
-    if (length > this.#answer.length) {
-      const grown = new Uint8Array(Math.max(length, 2 * this.#answer.length));
-      grown.set(this.#answer.subarray(0, this.#end));
-      this.#answer = grown;
+    if (length > this.#response.length) {
+      const grown = new Uint8Array(Math.max(length, 2 * this.#response.length));
+      grown.set(this.#response.subarray(0, this.#end));
+      this.#response = grown;
     }
-    this.#answer.set(bytes.subarray(start, end), this.#end);
+    this.#response.set(bytes.subarray(start, end), this.#end);
     this.#end = length;
   }
 

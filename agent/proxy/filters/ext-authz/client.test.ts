@@ -5,27 +5,27 @@ import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
 import {
   allows,
-  asksHttp,
   COMMON,
+  checkText,
   denies,
-  EVERYBODY,
   GET,
-  guarded,
+  httpProvider,
+  MATCH_ALL,
   post,
-  said,
+  withExtAuthz,
 } from "../../../../test/support/mesh/ext-authz-fixture.ts";
 import { serverWorkload } from "../../../../test/support/mesh/mesh-fixture.ts";
 import type { Authorization } from "../../../policy/authorization-rules.ts";
-import type { Authority } from "../../../policy/ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 
 test("a request waits for its authority, and passes with what that adds and removes", () => {
-  const { hop, questions } = guarded(
+  const { hop, checks } = withExtAuthz(
     allows(
       "x-role: guest\r\nset-cookie: a=b\r\nother: 1\r\nx-envoy-auth-headers-to-remove: authorization\r\n",
     ),
   );
-  hop.say(GET);
-  expect(questions.map(({ text }) => text)).toEqual([
+  hop.send(GET);
+  expect(checks.map(({ text }) => text)).toEqual([
     expect.stringMatching(/^GET \/check\/a\?b HTTP\/1.1\r\nhost: shop\r\nauthorization: me\r\n/),
   ]);
   expect(hop.seen).toMatch(/^GET \/a\?b HTTP\/1.1\r\nhost: shop\r\n[\s\S]*x-role: guest\r\n/);
@@ -44,19 +44,19 @@ test("a traced workload's check carries the request's trace headers, unless they
     statusOnError: 403,
     form: "grpc",
   };
-  for (const authority of [asksHttp(), grpc as Authority])
+  for (const provider of [httpProvider(), grpc as ExtAuthzProvider])
     for (const more of [{}, { telemetry: { tracing: {} } }]) {
-      const { hop, questions } = guarded(denies, authority, {}, more);
-      hop.say(request);
-      const [head = ""] = said(questions).split(/(?<=\r\n)\r\n/);
+      const { hop, checks } = withExtAuthz(denies, provider, {}, more);
+      hop.send(request);
+      const [head = ""] = checkText(checks).split(/(?<=\r\n)\r\n/);
       expect(head).toContain("HTTP/1.1");
       expect(head.match(/^trace.*\r\n/gm)).toEqual("telemetry" in more ? [parent] : null);
     }
 });
 
 test("what it denies is answered as it says, and the app sees nothing of it", () => {
-  const { hop } = guarded(denies);
-  hop.say(GET);
+  const { hop } = withExtAuthz(denies);
+  hop.send(GET);
   expect(hop.client.text).toMatch(/^HTTP\/1.1 302 Found\r\n[\s\S]*location: \/login\r\n/);
   expect(hop.client.text).toMatch(/x-ironmesh-decision: \S+\r\n[\s\S]*\r\n\r\ngo$/);
   expect(hop.seen).toBe("");
@@ -65,16 +65,16 @@ test("what it denies is answered as it says, and the app sees nothing of it", ()
     response_flags: "UAEX",
     response_code_details: "ext_authz_denied",
   };
-  expect(hop.mesh.server.records().filter(({ authority }) => authority === "shop")).toContainEqual(
-    expect.objectContaining(record),
-  );
+  expect(
+    hop.mesh.server.records().filter(({ authority: provider }) => provider === "shop"),
+  ).toContainEqual(expect.objectContaining(record));
   hop.expectNothingLeft();
 });
 
 test("a client of gRPC is denied in its own words", () => {
   const fields = "www-authenticate: Bearer\r\ncontent-type: text/plain\r\ngrpc-status: 3";
-  const { hop } = guarded(`HTTP/1.1 401 no\r\n${fields}\r\ncontent-length: 6\r\n\r\nlog in`);
-  hop.say(post("content-type: application/grpc\r\ncontent-length: 5", "\0\0\0\0\0"));
+  const { hop } = withExtAuthz(`HTTP/1.1 401 no\r\n${fields}\r\ncontent-length: 6\r\n\r\nlog in`);
+  hop.send(post("content-type: application/grpc\r\ncontent-length: 5", "\0\0\0\0\0"));
   expect(hop.client.text).toMatch(/^HTTP\/1.1 200 OK\r\n[\s\S]*www-authenticate: Bearer\r\n/);
   expect(hop.client.text.match(/(content-type|grpc-\w+): .*/g)).toEqual([
     "content-type: application/grpc",
@@ -84,21 +84,21 @@ test("a client of gRPC is denied in its own words", () => {
 });
 
 test("each request of a connection is asked about, and keeps its body", () => {
-  const { hop, questions } = guarded(allows());
-  hop.say(`${GET}POST /b HTTP/1.1\r\nhost: shop\r\ncontent-length: 4\r\n\r\nabcd`);
-  expect(said(questions).match(/\S+(?= HTTP\/1.1)/g)).toEqual(["/check/a?b", "/check/b"]);
+  const { hop, checks } = withExtAuthz(allows());
+  hop.send(`${GET}POST /b HTTP/1.1\r\nhost: shop\r\ncontent-length: 4\r\n\r\nabcd`);
+  expect(checkText(checks).match(/\S+(?= HTTP\/1.1)/g)).toEqual(["/check/a?b", "/check/b"]);
   expect(hop.seen).toMatch(/^GET \/a\?b[\s\S]*POST \/b [\s\S]*\r\n\r\nabcd$/);
   expect(hop.statuses).toEqual([200, 200]);
   hop.expectNothingLeft();
 });
 
 test("who hangs up meanwhile leaves nothing behind", () => {
-  const { hop, questions } = guarded(undefined);
-  hop.say(GET);
+  const { hop, checks } = withExtAuthz(undefined);
+  hop.send(GET);
   hop.client.stream?.reset();
   hop.pass(10);
-  expect(questions[0]?.closed ?? questions[0]?.hasEnded).toBeTruthy();
-  expect(hop.mesh.server.plane.context.heldRequests).toBe(0);
+  expect(checks[0]?.closed ?? checks[0]?.hasEnded).toBeTruthy();
+  expect(hop.mesh.server.plane.context.pausedRequests).toBe(0);
   hop.expectNothingLeft();
 });
 
@@ -106,35 +106,35 @@ test("the policies behind it see the headers as it left them", () => {
   const key = { is: "header", name: "x-role" } as const;
   const admins = {
     policy: "default/admins",
-    rules: [{ ...EVERYBODY, when: [{ key, values: ["admin"] }] }],
+    rules: [{ ...MATCH_ALL, when: [{ key, values: ["admin"] }] }],
   };
   const rules = { allow: [admins] };
-  const forged = guarded(allows("x-role: guest\r\n"), asksHttp(), rules).hop.say(GET);
+  const forged = withExtAuthz(allows("x-role: guest\r\n"), httpProvider(), rules).hop.send(GET);
   expect([forged.statuses, forged.seen]).toEqual([[403], ""]);
-  expect(guarded(allows("x-role: admin\r\n"), asksHttp(), rules).hop.say(GET).statuses).toEqual([
-    200,
-  ]);
+  expect(
+    withExtAuthz(allows("x-role: admin\r\n"), httpProvider(), rules).hop.send(GET).statuses,
+  ).toEqual([200]);
 });
 
 test("it cannot overrule them", () => {
-  const never = { policy: "default/never", rules: [EVERYBODY] };
-  const { hop, questions } = guarded(allows(), asksHttp(), { deny: [never] });
-  hop.say(GET);
-  expect([hop.statuses, questions.length]).toEqual([[403], 1]);
+  const never = { policy: "default/never", rules: [MATCH_ALL] };
+  const { hop, checks } = withExtAuthz(allows(), httpProvider(), { deny: [never] });
+  hop.send(GET);
+  expect([hop.statuses, checks.length]).toEqual([[403], 1]);
 });
 
 test("two authorities are asked one after the other, and each must let it pass", () => {
-  const policy = { policy: "default/asks", rules: [EVERYBODY] };
+  const policy = { policy: "default/asks", rules: [MATCH_ALL] };
   const both = ["a", "b"].map((name) => ({
-    authority: asksHttp(name, {
+    provider: httpProvider(name, {
       host: "gate.default.mesh",
       added: [["x-asked-as", name]],
     } as never),
     policies: [policy],
   }));
-  const { hop, questions } = guarded(allows("x-by: one\r\n"), undefined, { outside: both });
-  hop.say(GET);
-  expect(said(questions).match(/(?<=x-asked-as: )./g)).toEqual(["a", "b"]);
+  const { hop, checks } = withExtAuthz(allows("x-by: one\r\n"), undefined, { outside: both });
+  hop.send(GET);
+  expect(checkText(checks).match(/(?<=x-asked-as: )./g)).toEqual(["a", "b"]);
   expect(hop.seen.match(/x-by/g)).toHaveLength(1);
   expect(hop.statuses).toEqual([200]);
   hop.expectNothingLeft();
@@ -145,9 +145,9 @@ test("a request that then waits for its turn is not asked about again, and keeps
     ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
     ...{ slot: 500, places: [505, 510, 515, 520] },
   };
-  const { hop, questions } = guarded(
+  const { hop, checks } = withExtAuthz(
     allows("x-role: guest\r\n"),
-    asksHttp(),
+    httpProvider(),
     {},
     { concurrencyLimit },
   );
@@ -155,65 +155,66 @@ test("a request that then waits for its turn is not asked about again, and keeps
   for (const client of clients) client.send(bytesOfLatin1(GET));
   hop.pass();
   expect(clients.map(({ text }) => text.slice(9, 12))).toEqual(["200", "200", "200"]);
-  expect(said(questions).match(/GET/g)).toHaveLength(3);
+  expect(checkText(checks).match(/GET/g)).toHaveLength(3);
   expect(hop.seen.match(/x-role: guest/g)).toHaveLength(3);
   expect(hop.seen).not.toContain("admin");
 });
 
-const asksIn = (...names: string[]) => {
-  const policy = { policy: "default/asks", rules: [EVERYBODY] };
+const providersNamed = (...names: string[]) => {
+  const policy = { policy: "default/asks", rules: [MATCH_ALL] };
   const by = (name: string) =>
-    asksHttp(name, { host: "gate.default.mesh", added: [["x-asked-as", name]] } as never);
-  return names.map((name) => ({ authority: by(name), policies: [policy] }));
+    httpProvider(name, { host: "gate.default.mesh", added: [["x-asked-as", name]] } as never);
+  return names.map((name) => ({ provider: by(name), policies: [policy] }));
 };
-const askedAs = (questions: readonly TextEnd[]) => said(questions).match(/(?<=x-asked-as: )./g);
+const checkedProviders = (checks: readonly TextEnd[]) =>
+  checkText(checks).match(/(?<=x-asked-as: )./g);
 
 test("policies that change while a request waits hold for it: every authority is asked", () => {
-  const { hop, questions } = guarded(undefined, undefined, { outside: asksIn("b") });
-  hop.say(GET);
+  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("b") });
+  hop.send(GET);
   const swap = (...names: string[]) => {
-    const authorization = { deny: [], allow: [], outside: asksIn(...names) };
+    const authorization = { deny: [], allow: [], outside: providersNamed(...names) };
     const { services, clusters, endpoints } = hop.mesh.server.plane.view?.snapshot ?? {};
     const workloads = [serverWorkload({ authorization })];
     hop.mesh.swapServer({ version: 3, services, clusters, endpoints, workloads } as never);
   };
   swap("a", "b");
-  for (const asked of ["b", "a"]) {
-    expect(askedAs(questions)?.at(-1)).toBe(asked);
-    questions.at(-1)?.send(bytesOfLatin1(allows()));
+  for (const checked of ["b", "a"]) {
+    expect(checkedProviders(checks)?.at(-1)).toBe(checked);
+    checks.at(-1)?.send(bytesOfLatin1(allows()));
     hop.pass();
   }
-  expect([hop.statuses, askedAs(questions)]).toEqual([[200], ["b", "a"]]);
-  hop.say(GET);
+  expect([hop.statuses, checkedProviders(checks)]).toEqual([[200], ["b", "a"]]);
+  hop.send(GET);
   swap(); // the operator gives up an authority that does not answer
-  questions.at(-1)?.send(bytesOfLatin1(denies));
+  checks.at(-1)?.send(bytesOfLatin1(denies));
   hop.pass();
   expect(hop.statuses).toEqual([200, 200]);
 });
 
 test("a request waits no longer for an authority that was removed, and asks one that was changed", () => {
-  const { hop, questions } = guarded(undefined, undefined, { outside: asksIn("a") });
-  const swap = (more: Partial<Authority>, ...names: string[]) => {
-    const outside = asksIn(...names).map((one) => ({
+  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("a") });
+  const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {
+    const outside = providersNamed(...names).map((one) => ({
       ...one,
-      authority: { ...one.authority, ...more } as Authority,
+      provider: { ...one.provider, ...more } as ExtAuthzProvider,
     }));
     const workloads = [serverWorkload({ authorization: { deny: [], allow: [], outside } })];
     hop.mesh.swapServer({ ...hop.mesh.server.plane.view?.snapshot, workloads } as never);
     hop.pass(1);
   };
-  hop.say(post("content-length: 2", "ab"));
+  hop.send(post("content-length: 2", "ab"));
   swap({}, "a"); // something else changed
-  expect([questions.length, hop.statuses]).toEqual([1, []]);
+  expect([checks.length, hop.statuses]).toEqual([1, []]);
   swap({ timeoutMs: 900 }, "a");
-  expect(questions).toHaveLength(2);
-  questions[0]?.send(bytesOfLatin1(denies)); // nobody listens
-  questions[1]?.send(bytesOfLatin1(allows()));
+  expect(checks).toHaveLength(2);
+  checks[0]?.send(bytesOfLatin1(denies)); // nobody listens
+  checks[1]?.send(bytesOfLatin1(allows()));
   hop.pass(1);
   expect(hop.statuses).toEqual([200]);
-  hop.say(GET);
+  hop.send(GET);
   swap({});
-  expect([askedAs(questions)?.length, hop.statuses]).toEqual([3, [200, 200]]);
+  expect([checkedProviders(checks)?.length, hop.statuses]).toEqual([3, [200, 200]]);
   expect(hop.seen).toContain("ab");
   hop.expectNothingLeft();
 });
@@ -221,12 +222,18 @@ test("a request waits no longer for an authority that was removed, and asks one 
 test("a tunnel is judged by the headers that its authority wrote, also when policies change", () => {
   const only = (value: string): Partial<Authorization> => {
     const when = [{ key: { is: "header", name: "x-role" } as const, values: [value] }];
-    return { allow: [{ policy: "default/p", rules: [{ ...EVERYBODY, when }] }] };
+    return { allow: [{ policy: "default/p", rules: [{ ...MATCH_ALL, when }] }] };
   };
   const switching =
     "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n";
-  const { hop } = guarded(allows("x-role: guest\r\n"), asksHttp(), only("guest"), {}, switching);
-  hop.say(GET.replace("\r\n\r\n", "\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n"));
+  const { hop } = withExtAuthz(
+    allows("x-role: guest\r\n"),
+    httpProvider(),
+    only("guest"),
+    {},
+    switching,
+  );
+  hop.send(GET.replace("\r\n\r\n", "\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n"));
   expect([hop.statuses, hop.isOver]).toEqual([[101], false]);
   const authorization = { deny: [], allow: [], ...only("admin") };
   hop.mesh.swapServer({ version: 3, workloads: [serverWorkload({ authorization })] });
@@ -235,12 +242,12 @@ test("a tunnel is judged by the headers that its authority wrote, also when poli
 });
 
 test("nobody is asked about the questions to itself", () => {
-  const { hop, questions } = guarded(
+  const { hop, checks } = withExtAuthz(
     allows(),
-    asksHttp("server", { host: "server.default.mesh", port: 80 }),
+    httpProvider("server", { host: "server.default.mesh", port: 80 }),
   );
-  hop.say(GET);
-  expect([hop.statuses, questions.length]).toEqual([[200], 0]);
+  hop.send(GET);
+  expect([hop.statuses, checks.length]).toEqual([[200], 0]);
 });
 
 test("two authorities do not ask each other without end", () => {
@@ -249,12 +256,15 @@ test("two authorities do not ask each other without end", () => {
     ["a", 0],
     ["c", 1],
   ] as const) {
-    const policy = { policy: "default/asks", rules: [EVERYBODY] };
-    const outside = [...asksIn("b"), { authority: asksHttp(name, own), policies: [policy] }];
-    outside.sort((one, other) => (one.authority.name < other.authority.name ? -1 : 1));
-    const { hop, questions } = guarded(allows(), undefined, { outside });
-    hop.say(GET);
-    expect([name, hop.statuses, questions.length]).toEqual([name, [200], count]);
+    const policy = { policy: "default/asks", rules: [MATCH_ALL] };
+    const outside = [
+      ...providersNamed("b"),
+      { provider: httpProvider(name, own), policies: [policy] },
+    ];
+    outside.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
+    const { hop, checks } = withExtAuthz(allows(), undefined, { outside });
+    hop.send(GET);
+    expect([name, hop.statuses, checks.length]).toEqual([name, [200], count]);
   }
 });
 
@@ -271,17 +281,19 @@ test("by gRPC it sees who calls, and its message decides", () => {
     const body = `\0\0\0\0${String.fromCharCode(message.length)}${message}`;
     const head =
       "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ntransfer-encoding: chunked\r\n\r\n";
-    const { hop, questions } = guarded(
+    const { hop, checks } = withExtAuthz(
       `${head}${body.length.toString(16)}\r\n${body}\r\n0\r\ngrpc-status: 0\r\n\r\n`,
       { ...COMMON, name: "opa", host: "gate.default.mesh", statusOnError: 403, form: "grpc" },
     );
-    hop.say(GET);
+    hop.send(GET);
     expect(hop.statuses).toEqual([status]);
-    const [asked = "", said = ""] = questions[0]?.text.split("\r\n\r\n") ?? [];
-    expect(asked).toMatch(
+    const [checked = "", checkBody = ""] = checks[0]?.text.split("\r\n\r\n") ?? [];
+    expect(checked).toMatch(
       /^POST \/envoy.service.auth.v3.Authorization\/Check HTTP\/1.1\r\n[\s\S]*te: trailers/,
     );
-    expect(root.lookupType("Check").decode(bytesOfLatin1(said).slice(5)).toJSON()).toMatchObject({
+    expect(
+      root.lookupType("Check").decode(bytesOfLatin1(checkBody).slice(5)).toJSON(),
+    ).toMatchObject({
       attributes: {
         request: { http: { method: "GET", path: "/a?b", headers: { "x-role": "admin" } } },
       },

@@ -2,19 +2,19 @@
 import { bytesOf, concat, readLatin1 } from "../../../base/bytes.ts";
 import { fieldBytes } from "../../../policy/jwt/token-output.ts";
 import type { RequestView } from "../../../policy/request-view.ts";
-import type { CheckAnswer, Field, FieldEdits } from "../../../protocol/ext-authz/check.ts";
+import type { CheckResult, Field, FieldEdits } from "../../../protocol/ext-authz/check.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
-import { dropDisguises, foldedName } from "../../../protocol/http1/strip.ts";
+import { dropLookAlikes, foldedName } from "../../../protocol/http1/strip.ts";
 import type { FieldPlan, ForwardPlan } from "../../http/request/traffic-plan.ts";
 import { editQuery } from "./query.ts";
 
-export type Allowed = Extract<CheckAnswer, { readonly is: "allowed" }>;
+export type Allowed = Extract<CheckResult, { readonly is: "allowed" }>;
 
 const bytesIn = (fields: readonly Field[]): number => fieldBytes(fields).length;
 
 /** Bytes that they add to a head, at most. */
-export const editBytes = (answers: readonly Allowed[]): number =>
-  answers.reduce(
+export const editBytes = (results: readonly Allowed[]): number =>
+  results.reduce(
     (sum, { request, append, response, query }) =>
       sum +
       bytesIn(query?.set ?? []) +
@@ -54,18 +54,18 @@ function edited(
 
 export function amend(
   plan: ForwardPlan,
-  answers: readonly Allowed[],
+  results: readonly Allowed[],
   head: RequestHead,
 ): ForwardPlan {
-  if (answers.length === 0) return plan;
-  const request = withEdits(plan.request, answers.map(requestEdits), head);
+  if (results.length === 0) return plan;
+  const request = withEdits(plan.request, results.map(requestEdits), head);
   // An answer passes the last authority first.
-  const response = withEdits(plan.response, answers.map(responseEdits).reverse());
-  const target = amendedTarget(head.target, answers);
+  const response = withEdits(plan.response, results.map(responseEdits).reverse());
+  const target = amendedTarget(head.target, results);
   const rewrite = target === head.target ? plan.rewrite : { ...plan.rewrite, target };
   return request === plan.request && response === plan.response && rewrite === plan.rewrite
     ? plan
-    : { ...plan, request, response, rewrite, changed: (seen) => amendedView(seen, answers) };
+    : { ...plan, request, response, rewrite, changed: (seen) => amendedView(seen, results) };
 }
 
 function withEdits(plan: FieldPlan, edits: readonly Edits[], head?: RequestHead): FieldPlan {
@@ -80,7 +80,7 @@ function withEdits(plan: FieldPlan, edits: readonly Edits[], head?: RequestHead)
     );
   }
   if (drops.size + lines.length === 0) return plan;
-  if (head !== undefined) for (const name of drops) dropDisguises(head, foldedName(name));
+  if (head !== undefined) for (const name of drops) dropLookAlikes(head, foldedName(name));
   return {
     ...plan,
     drops: [...plan.drops, ...drops],
@@ -89,26 +89,26 @@ function withEdits(plan: FieldPlan, edits: readonly Edits[], head?: RequestHead)
 }
 
 /** The request as its app will see it: a client cannot say what its authority is to say. */
-export function amendedView(request: RequestView, answers: readonly Allowed[]): RequestView {
-  if (answers.length === 0) return request;
+export function amendedView(request: RequestView, results: readonly Allowed[]): RequestView {
+  if (results.length === 0) return request;
   const { method, authority, scheme, user } = request;
-  const path = amendedTarget(request.path, answers);
+  const path = amendedTarget(request.path, results);
   const header = (name: string): string | undefined => {
     const value = request.header(name);
     const before: readonly Field[] = value === undefined ? [] : [[name, value]];
-    const fields = answers.reduce((seen, answer) => edited(seen, requestEdits(answer)), before);
+    const fields = results.reduce((seen, result) => edited(seen, requestEdits(result)), before);
     const values = fields.filter(([one]) => one === name).map(([, one]) => one);
     return values.length === 0 ? undefined : values.join(",");
   };
-  const addedNames = answers.flatMap(({ request: { set, add } }) =>
+  const addedNames = results.flatMap(({ request: { set, add } }) =>
     [...set, ...add].map(([name]) => name),
   );
   return { method, path, authority, scheme, user, header, addedNames };
 }
 
 /** Path and query after those changes. */
-export const amendedTarget = (target: string, answers: readonly Allowed[]): string =>
-  answers.reduce(
+export const amendedTarget = (target: string, results: readonly Allowed[]): string =>
+  results.reduce(
     (seen, { query }) => (query === undefined ? seen : editQuery(seen, query)),
     target,
   );
@@ -116,9 +116,9 @@ export const amendedTarget = (target: string, answers: readonly Allowed[]): stri
 /** The same for fields as heads are read, with a character for each byte. */
 export const amendedFields = (
   fields: readonly Field[],
-  answers: readonly Allowed[],
+  results: readonly Allowed[],
 ): readonly Field[] =>
-  answers.reduce((seen, { request, append }) => {
+  results.reduce((seen, { request, append }) => {
     const { set, add, remove } = request;
     const [sets, adds, appends] = [set, add, append].map((some) => some.map(asRead));
     return edited(seen, { set: sets ?? [], add: adds ?? [], append: appends ?? [], remove });

@@ -2,10 +2,10 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
-  ask,
   ok,
+  responding,
+  sendRequest,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -19,7 +19,7 @@ import {
   VIP,
   workload,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { DecisionAnswer } from "../../../api/session/decisions.ts";
+import type { DecisionResponse } from "../../../api/session/decisions.ts";
 import type { Authorization } from "../../../policy/authorization-rules.ts";
 import { explainDecision } from "../../../policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
@@ -39,7 +39,7 @@ function serving(changes: Partial<LocalWorkload>): MeshFixture {
   mesh.swapServer({ workloads: [serverWorkload(changes)] });
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   return mesh;
 }
@@ -48,22 +48,22 @@ const strictPorts = serverWorkload().ports.map((port) => ({ ...port, mtls: "stri
 const tcpPorts = serverWorkload().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
 
 /** What the host that refused says of it, by the policies that it runs now. */
-function explained(host: Host, id: string, changes: Partial<LocalWorkload>): DecisionAnswer {
+function explained(host: Host, id: string, changes: Partial<LocalWorkload>): DecisionResponse {
   const found = host.decisions.find(id);
   if (found === undefined) throw new Error(`${id} is not in the book`);
   return explainDecision(found, snapshot("10.0.0.2", { workloads: [serverWorkload(changes)] }));
 }
 
-const idIn = (answer: string): string =>
-  /x-ironmesh-decision: (\S+)\r\n/.exec(answer)?.[1] ?? "none";
+const idIn = (response: string): string =>
+  /x-ironmesh-decision: (\S+)\r\n/.exec(response)?.[1] ?? "none";
 
 describe("a refused request", () => {
   test("is told its decision, in a field, in words and in the log, and explained by the policy that refused", () => {
     const mesh = serving({ authorization: ONLY_OTHER });
-    const answer = ask(mesh, "GET /a?b=c HTTP/1.1\r\nhost: server\r\n\r\n");
-    const id = idIn(answer);
-    expect(answer).toStartWith("HTTP/1.1 403 ");
-    expect(answer).toContain(`; why: meshctl explain ${id}\n`);
+    const response = sendRequest(mesh, "GET /a?b=c HTTP/1.1\r\nhost: server\r\n\r\n");
+    const id = idIn(response);
+    expect(response).toStartWith("HTTP/1.1 403 ");
+    expect(response).toContain(`; why: meshctl explain ${id}\n`);
     expect(mesh.server.records().at(-1)).toMatchObject({ response_code: 403, decision_id: id });
     expect(mesh.server.refusals).toEqual([expect.objectContaining({ decision: id, path: "/a" })]);
     const { record, explanation } = explained(mesh.server, id, { authorization: ONLY_OTHER });
@@ -78,13 +78,13 @@ describe("a refused request", () => {
       asked: { request: { method: "GET", path: "/a", host: "server" } },
       admit: [{ path: "spec.rules[0].from[0].source.principals", value: CLIENT_ID.slice(9) }],
     });
-    const again = ask(mesh, "GET /a HTTP/1.1\r\nhost: server\r\n\r\n");
+    const again = sendRequest(mesh, "GET /a HTTP/1.1\r\nhost: server\r\n\r\n");
     expect(idIn(again)).toBe(id);
   });
 
   test("is explained by the policies of its moment, and by those that hold now", () => {
     const mesh = serving({ authorization: ONLY_OTHER });
-    const id = idIn(ask(mesh));
+    const id = idIn(sendRequest(mesh));
     const open = snapshot("10.0.0.2", { version: 2, workloads: [serverWorkload()] });
     mesh.server.plane.swap(open);
     const found = mesh.server.decisions.find(id);
@@ -110,10 +110,10 @@ describe("a refused request", () => {
       ],
     };
     const mesh = serving(limits);
-    ask(mesh);
-    const answer = ask(mesh);
-    expect(answer).toStartWith("HTTP/1.1 429 ");
-    const { record, explanation } = explained(mesh.server, idIn(answer), limits);
+    sendRequest(mesh);
+    const response = sendRequest(mesh);
+    expect(response).toStartWith("HTTP/1.1 429 ");
+    const { record, explanation } = explained(mesh.server, idIn(response), limits);
     expect(record).toMatchObject({ cause: "rate_limit", by: "default/server:all" });
     expect(explanation?.reason).toBe(
       "RateLimit default/server had no room left: spec.limits[0] takes 1 requests in 10000 ms, 1 at once for each identity",
@@ -123,7 +123,7 @@ describe("a refused request", () => {
 
   test("that passes leaves nothing in the book, and no field in the answer", () => {
     const mesh = serving({});
-    expect(idIn(ask(mesh))).toBe("none");
+    expect(idIn(sendRequest(mesh))).toBe("none");
     expect(mesh.server.refusals).toEqual([]);
     expect(mesh.server.decisions.find(`${"0".repeat(6)}-00001-1`)).toBeUndefined();
   });
@@ -181,12 +181,15 @@ describe("a refused connection", () => {
       );
       settle(mesh);
     }
-    const answers = mesh.server.refusals.map((line) =>
+    const explanations = mesh.server.refusals.map((line) =>
       explained(mesh.server, String(line["decision"]), {}),
     );
-    expect(answers.map(({ record }) => record.by)).toEqual(["not_declared", "listener_dialled"]);
-    expect(answers.map(({ explanation }) => explanation)).toEqual([undefined, undefined]);
-    expect(answers[0]?.next).toContain("declare it");
+    expect(explanations.map(({ record }) => record.by)).toEqual([
+      "not_declared",
+      "listener_dialled",
+    ]);
+    expect(explanations.map(({ explanation }) => explanation)).toEqual([undefined, undefined]);
+    expect(explanations[0]?.next).toContain("declare it");
   });
 
   test("at the handshake says whose port was meant, and repeats no text of a stranger's that is no name", () => {

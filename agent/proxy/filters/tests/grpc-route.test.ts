@@ -8,7 +8,7 @@ import {
   to,
   warningsOf,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 
 const ECHO = "gateway_api_conformance.grpc_echo.grpcecho.GrpcEcho";
 const calls = (spec: string, metadata = "name: calls"): string =>
@@ -18,17 +18,17 @@ const callRules = (...all: readonly string[]): string =>
 const method = (fields: string): string => `matches: [{ method: { ${fields} } }]`;
 
 /** The app that answers a call, or the status that the client reads: `12` is UNIMPLEMENTED, `14` UNAVAILABLE. */
-function called(world: EdgeWorld, path: string, fields = "host: a"): string {
+function called(world: GatewayMesh, path: string, fields = "host: a"): string {
   const type = "content-type: application/grpc; te: trailers; content-length: 0";
-  const text = world.ask(`POST /${path}; ${type}; ${fields}`);
+  const text = world.rawResponse(`POST /${path}; ${type}; ${fields}`);
   const [head = "", body = ""] = text.split("\r\n\r\n");
   return /\r\ngrpc-status: (\d+)/i.exec(head)?.[1] ?? body.split("\n")[0] ?? "";
 }
 function expectCalls(
   yaml: string,
   rows: readonly (readonly [path: string, wanted: string, fields?: string])[],
-): EdgeWorld {
-  const world = new EdgeWorld(yaml, ["v1", "v2", "v3"]);
+): GatewayMesh {
+  const world = new GatewayMesh(yaml, ["v1", "v2", "v3"]);
   const got = rows.map(([path, , fields]) => called(world, path, fields));
   expect(got).toEqual(rows.map(([, wanted]) => wanted));
   return world;
@@ -135,12 +135,12 @@ describe("a GRPCRoute takes calls", () => {
         `name: ${app}`,
       );
     const at = (host: string) => gateway(HTTP.replace(" }", `, hostname: "${host}" }`));
-    const asked = [[`${ECHO}/Echo`, "v2", "host: abc.example.com"]] as const;
+    const request = [[`${ECHO}/Echo`, "v2", "host: abc.example.com"]] as const;
     expectCalls(
       at("abc.example.com") + named("v1", "*.example.com") + named("v2", "abc.example.com"),
-      asked,
+      request,
     );
-    expectCalls(at("*.example.com") + named("v1", "*.com") + named("v2", "*.example.com"), asked);
+    expectCalls(at("*.example.com") + named("v1", "*.com") + named("v2", "*.example.com"), request);
   });
 });
 
@@ -175,7 +175,7 @@ describe("calls and their backends", () => {
       `${modifier("set: [{ name: x-set, value: new }], remove: [x-gone]")}, backendRefs: [{ name: v1, port: 80, ${modifier("add: [{ name: x-backend, value: one }]")} }]`,
     );
     const world = expectCalls(gateway(HTTP) + yaml, []);
-    const seen = world.ask(
+    const seen = world.rawResponse(
       `POST /${ECHO}/Echo; host: a; content-type: application/grpc; content-length: 0; x-set: old; x-gone: 1`,
     );
     expect(seen).toContain("x-set: new\r\n");
@@ -214,17 +214,18 @@ describe("GRPCRoutes beside HTTPRoutes of the same host", () => {
       ["shop.Cart/Add", "v2"],
       ["other.Service/Add", "v1"],
     ]);
-    expect(world.answer("GET /shop.Cart/Add; host: a")).toBe("200 v1");
+    expect(world.response("GET /shop.Cart/Add; host: a")).toBe("200 v1");
     const all = expectCalls(gateway(HTTP) + rules(to("v1")) + callRules(to("v2")), [
       ["other.Service/Add", "v2"],
     ]);
-    expect(all.answer("GET /; host: a")).toBe("200 v1");
+    expect(all.response("GET /; host: a")).toBe("200 v1");
   });
 
   test("without any, they take other requests too: Connect speaks to the same methods", () => {
     const world = expectCalls(gateway(HTTP) + callRules(to("v2")), []);
-    const asked = "POST /shop.Cart/Add; host: a; content-type: application/json; content-length: 0";
-    expect(world.answer(asked)).toBe("200 v2");
+    const request =
+      "POST /shop.Cart/Add; host: a; content-type: application/json; content-length: 0";
+    expect(world.response(request)).toBe("200 v2");
   });
 });
 
@@ -248,7 +249,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: caller } }
   const yaml = calls(
     `{ parentRefs: [{ group: "", kind: Service, name: v1 }], rules: [{ ${method("service: a.B")}, ${to("v2")} }] }`,
   );
-  const world = new EdgeWorld(caller + yaml, ["v1", "v2"]);
-  expect(world.answerWithin("caller", "v1", "GET /a.B/C; host: v1")).toBe("200 v2");
-  expect(world.answerWithin("caller", "v1", "GET /a.C/C; host: v1")).toBe("404");
+  const world = new GatewayMesh(caller + yaml, ["v1", "v2"]);
+  expect(world.responseWithin("caller", "v1", "GET /a.B/C; host: v1")).toBe("200 v2");
+  expect(world.responseWithin("caller", "v1", "GET /a.C/C; host: v1")).toBe("404");
 });

@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
-  ask,
   dial,
   GET,
   ok,
+  responding,
+  sendRequest,
   settle,
   status,
   withRoute,
@@ -33,7 +33,7 @@ describe("routes", () => {
     const route = { ...forwardRoute({ rewrite: { uri: "/new", authority: "other" } }) };
     const mesh = withRoute({ ...route, matches: [{ uri }] });
     const apps = app(mesh, () => undefined);
-    ask(mesh, "GET /a/b?c HTTP/1.1\r\nhost: server\r\n\r\n");
+    sendRequest(mesh, "GET /a/b?c HTTP/1.1\r\nhost: server\r\n\r\n");
     expect(apps[0]?.text).toStartWith("GET /new/b?c HTTP/1.1\r\nhost: other\r\n");
     expect(apps[0]?.text).not.toContain("host: server");
   });
@@ -42,7 +42,7 @@ describe("routes", () => {
     const uriRegex = { match: "^/a/(.*)$", rewrite: "/x y/\\1" };
     const mesh = withRoute(forwardRoute({ rewrite: { uriRegex } }));
     const apps = app(mesh, () => undefined);
-    ask(mesh, "GET /a/b?c HTTP/1.1\r\nhost: server\r\n\r\n");
+    sendRequest(mesh, "GET /a/b?c HTTP/1.1\r\nhost: server\r\n\r\n");
     expect(apps[0]?.text).toStartWith("GET /x%20y/b?c HTTP/1.1\r\n");
   });
 
@@ -54,7 +54,7 @@ describe("routes", () => {
     ] as const) {
       const mesh = withRoute(forwardRoute({ rewrite: { uri } }));
       const apps = app(mesh, () => undefined);
-      ask(mesh, "GET / HTTP/1.1\r\nhost: server\r\n\r\n");
+      sendRequest(mesh, "GET / HTTP/1.1\r\nhost: server\r\n\r\n");
       expect(apps[0]?.text).toStartWith(`GET ${target} HTTP/1.1\r\n`);
     }
   });
@@ -71,7 +71,7 @@ describe("routes", () => {
           end.onText = () => seen.push(end.take());
         },
       });
-      ask(mesh);
+      sendRequest(mesh);
       expect(seen).toHaveLength(1);
       return seen[0]?.match(/x-request-id: /g)?.length ?? 0;
     };
@@ -84,21 +84,21 @@ describe("routes", () => {
       ...forwardRoute(),
       action: { is: "redirect", status: 302, uri: "/there", authority: "else" },
     });
-    expect(ask(redirect)).toContain("location: http://else/there?b=c\r\n");
+    expect(sendRequest(redirect)).toContain("location: http://else/there?b=c\r\n");
     const direct = withRoute({
       ...forwardRoute(),
       action: { is: "direct", status: 418, body: "teapot" },
     });
-    expect(ask(direct)).toEndWith("\r\n\r\nteapot");
+    expect(sendRequest(direct)).toEndWith("\r\n\r\nteapot");
   });
 
   test("requests of a route with a prefix for statistics are counted under it", () => {
     const mesh = withRoute({ ...forwardRoute(), statPrefix: "checkout" });
     app(
       mesh,
-      answering(() => status(503)),
+      responding(() => status(503)),
     );
-    ask(mesh);
+    sendRequest(mesh);
     const labels = { stat_prefix: "checkout", response_code: "503" };
     expect(mesh.client.count("ironmesh_route_requests_total", labels)).toBe(1);
   });
@@ -108,7 +108,7 @@ describe("routes", () => {
     const headers = { request: edit, response: edit };
     const mesh = withRoute({ ...forwardRoute(), headers });
     const apps = app(mesh, () => "HTTP/1.1 200 OK\r\nx-gone: 1\r\ncontent-length: 2\r\n\r\nhi");
-    const text = ask(mesh, "GET / HTTP/1.1\r\nhost: a\r\nx-set: 0\r\nx-gone: 1\r\n\r\n");
+    const text = sendRequest(mesh, "GET / HTTP/1.1\r\nhost: a\r\nx-set: 0\r\nx-gone: 1\r\n\r\n");
     for (const seen of [apps[0]?.text ?? "", text]) {
       expect(seen).toContain("x-set: 1\r\n");
       expect(seen).toContain("x-add: 2\r\n");
@@ -125,16 +125,16 @@ describe("routes", () => {
     const mesh = withRoute(forwardRoute({ destinations }));
     app(
       mesh,
-      answering(() => ok("")),
+      responding(() => ok("")),
     );
-    const text = ask(mesh, GET.repeat(500), 20_000);
+    const text = sendRequest(mesh, GET.repeat(500), 20_000);
     expect(text.match(/HTTP\/1.1 200/g)?.length).toBeWithin(425, 475);
     const aborting = withRoute(forwardRoute({ fault: { abort: { status: 555, percent: 100 } } }));
-    expect(ask(aborting)).toStartWith("HTTP/1.1 555 ");
+    expect(sendRequest(aborting)).toStartWith("HTTP/1.1 555 ");
     const delaying = withRoute(forwardRoute({ fault: { delay: { ms: 500, percent: 100 } } }));
     app(
       delaying,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(delaying);
     client.send(GET);
@@ -174,9 +174,9 @@ describe("limits", () => {
     });
     app(
       mesh,
-      answering(() => ok("")),
+      responding(() => ok("")),
     );
-    ask(mesh, GET.repeat(6), 2000);
+    sendRequest(mesh, GET.repeat(6), 2000);
     expect(mesh.server.count("istio_requests_total")).toBe(6);
     expect(mesh.client.slots.read(10)).toBe(0);
   });
@@ -197,7 +197,7 @@ describe("limits", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => status(500)),
+      responding(() => status(500)),
     );
     const outlier = {
       consecutive5xx: 3,
@@ -208,12 +208,12 @@ describe("limits", () => {
       minHealthPercent: 0,
     };
     mesh.swapClient({ clusters: [cluster({ outlier })] });
-    const text = ask(mesh, GET.repeat(4), 1000);
+    const text = sendRequest(mesh, GET.repeat(4), 1000);
     expect(Array.from(text.match(/HTTP\/1.1 \d+/g) ?? [])).toEqual(
       [500, 500, 500, 503].map((c) => `HTTP/1.1 ${c}`),
     );
-    expect(ask(mesh, GET, 30_100)).toStartWith("HTTP/1.1 503");
-    expect(ask(mesh)).toStartWith("HTTP/1.1 500");
+    expect(sendRequest(mesh, GET, 30_100)).toStartWith("HTTP/1.1 503");
+    expect(sendRequest(mesh)).toStartWith("HTTP/1.1 500");
   });
 });
 
@@ -239,7 +239,7 @@ describe("who may come in", () => {
     mesh.swapServer({ workloads: [serverWorkload({ authorization: allowGet })] });
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send("DELETE / HTTP/1.1\r\nhost: a\r\n\r\n");
@@ -257,7 +257,7 @@ describe("who may come in", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send(GET);
@@ -352,9 +352,9 @@ describe("who may come in", () => {
       { address: "1.2.3.4", port: 15001 },
     ]) {
       const end = new TextEnd();
-      const [near, far] = mesh.client.network.accept(end, { address: "127.0.0.1" });
-      end.attach(far);
-      mesh.client.plane.acceptOutbound(near, to, 0);
+      const [local, remote] = mesh.client.network.accept(end, { address: "127.0.0.1" });
+      end.attach(remote);
+      mesh.client.plane.acceptOutbound(local, to, 0);
       settle(mesh);
       expect(end.closed).toEqual({ is: "failed", code: "ECONNRESET" });
     }
@@ -366,7 +366,7 @@ describe("who may come in", () => {
     mesh.swapServer({ workloads: [serverWorkload({ authorization: allowGet })] });
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const end = new TextEnd();
     end.attach(mesh.client.dialOut({ address: "10.0.0.2", port: 8080 }, end, "none"));
@@ -406,7 +406,7 @@ describe("life of the agent", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const [soon, never] = [dial(mesh), dial(mesh)];
     settle(mesh);
@@ -425,7 +425,7 @@ describe("life of the agent", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const inClear = [{ cluster: 1, weight: 1, headers: NO_HEADERS }];
     const own = {
@@ -444,7 +444,7 @@ describe("life of the agent", () => {
       });
     for (let i = 0; i < 2; i++) {
       swap();
-      expect(ask(mesh)).toBe(ok());
+      expect(sendRequest(mesh)).toBe(ok());
     }
     expect(mesh.server.count("istio_requests_total", { reporter: "destination" })).toBe(2);
     expect(apps).toHaveLength(1);
@@ -460,12 +460,12 @@ describe("life of the agent", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
-    ask(mesh);
+    sendRequest(mesh);
     mesh.swapClient({ workloads: [workload("client")], version: 2 });
     mesh.swapServer({ version: 2 });
-    ask(mesh);
+    sendRequest(mesh);
     expect(apps).toHaveLength(1);
     mesh.swapClient({ services: [], clusters: [], endpoints: [] });
     settle(mesh);
@@ -474,17 +474,18 @@ describe("life of the agent", () => {
 
   test("with a new certificate of its caller a pooled connection is made anew, one in use after its request", () => {
     const mesh = new MeshFixture();
-    let answers = true;
-    const apps = app(mesh, () => (answers ? ok() : undefined));
-    ask(mesh);
-    const renewed = (identity: string): void => mesh.client.plane.renewed(new Set([identity]));
+    let responds = true;
+    const apps = app(mesh, () => (responds ? ok() : undefined));
+    sendRequest(mesh);
+    const renewed = (identity: string): void =>
+      mesh.client.plane.onCertificatesRenewed(new Set([identity]));
     renewed(SERVER_ID);
     settle(mesh);
     expect(mesh.server.plane.openConnections).toBe(1); // somebody else's
     renewed(CLIENT_ID);
     settle(mesh);
     expect(mesh.server.plane.openConnections).toBe(0);
-    answers = false;
+    responds = false;
     const busy = dial(mesh);
     busy.send(GET);
     settle(mesh);

@@ -2,7 +2,7 @@
 // conformance tests, whose cases these tables have.
 import { expect, test } from "bun:test";
 import {
-  expectAnswers,
+  expectResponses,
   gateway,
   HTTP,
   path,
@@ -14,7 +14,7 @@ import {
 test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", () => {
   const limited = (at: string, timeouts: string) =>
     `matches: [{ ${path(at)} }], ${to("v1")}, timeouts: { ${timeouts} }`;
-  const world = expectAnswers(
+  const world = expectResponses(
     gateway(HTTP) +
       rules(
         limited("/request", "request: 500ms"),
@@ -35,7 +35,7 @@ test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", (
   // Long enough for each try of a request whose tries are limited.
   const got = rows.map(([request]) => [
     request,
-    world.answer(`${request}; host: a`, 80, undefined, 5_000),
+    world.response(`${request}; host: a`, 80, undefined, 5_000),
   ]);
   expect(got).toEqual(rows.map((row) => [...row]));
 });
@@ -47,7 +47,7 @@ test("HTTPRouteRequestMirror, -RequestMultipleMirrors and -RequestPercentageMirr
     "{ type: RequestHeaderModifier, requestHeaderModifier: { set: [{ name: x-set, value: new }] } }";
   const mirrored = (at: string, ...filters: readonly string[]) =>
     `matches: [{ ${path(at)} }], filters: [${filters.join()}], ${to("v1")}`;
-  const world = expectAnswers(
+  const world = expectResponses(
     gateway(HTTP) +
       rules(
         mirrored("/one", mirror("v2"), set),
@@ -61,7 +61,7 @@ test("HTTPRouteRequestMirror, -RequestMultipleMirrors and -RequestPercentageMirr
   );
   const reached = (request: string): string[] => {
     world.reached.length = 0;
-    expect(world.answer(`${request}; host: a`)).toBe("200 v1");
+    expect(world.response(`${request}; host: a`)).toBe("200 v1");
     return world.reached.map(({ app }) => app).sort();
   };
   expect(reached("GET /one")).toEqual(["v1", "v2"]);
@@ -89,7 +89,7 @@ test("HTTPRouteRedirectPortAndScheme", () => {
     const settings = fields.filter(Boolean).join();
     return `matches: [{ ${path(`/scheme-${scheme}-and-port-${port}`)} }], filters: [{ type: RequestRedirect, requestRedirect: { ${settings} } }]`;
   };
-  const world = expectAnswers(
+  const world = expectResponses(
     gateway(
       `[{ name: one, port: 80, protocol: HTTP }, { name: two, port: 8080, protocol: HTTP }, { name: three, port: 443, ${SECURE} }]`,
     ) +
@@ -118,38 +118,38 @@ test("HTTPRouteRedirectPortAndScheme", () => {
     [443, "http", "8080", "http://example.org:8080"],
   ];
   const got = rows.map(([at, scheme, port]) => {
-    const asked = `/scheme-${scheme}-and-port-${port}`;
+    const target = `/scheme-${scheme}-and-port-${port}`;
     const serverName = at === 443 ? "example.org" : undefined;
-    return world.answer(`GET ${asked}; host: example.org`, at, serverName).replace(asked, "");
+    return world.response(`GET ${target}; host: example.org`, at, serverName).replace(target, "");
   });
   expect(got).toEqual(rows.map(([, , , wanted]) => `302 ${wanted}`));
 });
 
 test("HTTPRouteCORS with wildcards: the method and headers that are asked for", () => {
-  const answerTo = (cors: string) => {
+  const preflightWith = (cors: string) => {
     const filter = `filters: [{ type: CORS, cors: { ${cors} } }]`;
-    const text = expectAnswers(gateway(HTTP) + rules(`${filter}, ${to("v1")}`), []).ask(
+    const text = expectResponses(gateway(HTTP) + rules(`${filter}, ${to("v1")}`), []).rawResponse(
       "OPTIONS /; host: a; origin: https://www.foo.com; access-control-request-method: POST; access-control-request-headers: x-1",
     );
-    const said = [...text.matchAll(/\r\naccess-control-allow-(\w+): (.*)/gi)];
-    return Object.fromEntries(said.map(([, name, value]) => [name, value]));
+    const allowHeaders = [...text.matchAll(/\r\naccess-control-allow-(\w+): (.*)/gi)];
+    return Object.fromEntries(allowHeaders.map(([, name, value]) => [name, value]));
   };
   const ALL = 'allowOrigins: ["*"], allowMethods: ["*"], allowHeaders: ["*"]';
   // Explicit names work with and without credentials. Browsers that send credentials take `*` literally.
-  expect(answerTo(`${ALL}, allowCredentials: true`)).toEqual({
+  expect(preflightWith(`${ALL}, allowCredentials: true`)).toEqual({
     origin: "https://www.foo.com",
     methods: "POST",
     headers: "x-1",
     credentials: "true",
   });
-  expect(answerTo(ALL)).not.toContainKey("credentials");
-  expect(answerTo(ALL)).toMatchObject({ methods: "POST" });
+  expect(preflightWith(ALL)).not.toContainKey("credentials");
+  expect(preflightWith(ALL)).toMatchObject({ methods: "POST" });
 });
 
 test("HTTPRouteRetry: so often, and after these statuses alone", () => {
   const retried = (at: string, retry: string) =>
     `matches: [{ ${path(at)} }], ${to("v1")}, retry: { ${retry} }`;
-  const world = expectAnswers(
+  const world = expectResponses(
     gateway(HTTP) +
       rules(
         retried("/3", "codes: [500], attempts: 3"),
@@ -162,7 +162,7 @@ test("HTTPRouteRetry: so often, and after these statuses alone", () => {
   );
   const tries = (request: string, waitMs = 2_000): number => {
     world.reached.length = 0;
-    world.answer(`GET ${request}; host: a`, 80, undefined, waitMs);
+    world.response(`GET ${request}; host: a`, 80, undefined, waitMs);
     return world.reached.length;
   };
   expect(tries("/3?status=500")).toBe(4);

@@ -1,7 +1,7 @@
 // What HTTPRoutes do with requests, to whom they may send them, and where they hold.
 import { describe, expect, test } from "bun:test";
 import {
-  expectAnswers,
+  expectResponses,
   gateway,
   HTTP,
   path,
@@ -41,8 +41,8 @@ const filter = (type: string, settings: string): string => {
 const lower = (text: string): string => text.toLowerCase();
 
 /** The app's name, then the request line and fields that it got. */
-const seen = (answer: string): string[] =>
-  (answer.split("\r\n\r\n")[1] ?? "").toLowerCase().split(/\r?\n/);
+const seen = (response: string): string[] =>
+  (response.split("\r\n\r\n")[1] ?? "").toLowerCase().split(/\r?\n/);
 
 describe("filters", () => {
   const rewrite = (prefix: string, settings: string) =>
@@ -74,15 +74,17 @@ describe("filters", () => {
         `name: r${i}`,
       ),
     );
-    const world = expectAnswers(gateway(HTTP) + routes.join(""), []);
-    const got = rows.map(([, , asked], i) => seen(world.ask(`GET ${asked}; host: h${i}`))[1]);
+    const world = expectResponses(gateway(HTTP) + routes.join(""), []);
+    const got = rows.map(
+      ([, , request], i) => seen(world.rawResponse(`GET ${request}; host: h${i}`))[1],
+    );
     expect(got).toEqual(rows.map(([, , , wanted]) => `get ${wanted} http/1.1`));
   });
 
   test("HTTPRouteRewriteHost: the app is asked for another host", () => {
     const yaml = gateway(HTTP) + rules(rewrite("/", "{ hostname: one.example.org }"));
-    const answer = expectAnswers(yaml, []).ask("GET /; host: a");
-    expect(seen(answer)).toContain("host: one.example.org");
+    const response = expectResponses(yaml, []).rawResponse("GET /; host: a");
+    expect(seen(response)).toContain("host: one.example.org");
   });
 
   test("HTTPRouteRedirectPath, -Port, -Scheme and -HostAndStatus", () => {
@@ -101,7 +103,7 @@ describe("filters", () => {
         redirect("/port80", "{ port: 80 }"),
         redirect("/port8081", "{ port: 8081 }"),
       );
-    const world = expectAnswers(yaml, [
+    const world = expectResponses(yaml, [
       ["GET /original/lemon?a=b; host: a", "302 http://a/new/lemon?a=b"],
       ["GET /original; host: a", "302 http://a/new"],
       ["GET /full/path; host: a", "301 http://a/replaced"],
@@ -110,9 +112,9 @@ describe("filters", () => {
       ["GET /https8443; host: a", "302 https://a:8443/https8443"],
       ["GET /port8081; host: a", "302 http://a:8081/port8081"],
     ]);
-    expect(world.answer("GET /host; host: a", 8080)).toBe("302 http://example.org:8080/host");
-    expect(world.answer("GET /port80; host: a", 8080)).toBe("302 http://a/port80");
-    expect(world.answer("GET /https; host: a:8080", 8080)).toBe("302 https://a/https");
+    expect(world.response("GET /host; host: a", 8080)).toBe("302 http://example.org:8080/host");
+    expect(world.response("GET /port80; host: a", 8080)).toBe("302 http://a/port80");
+    expect(world.response("GET /https; host: a:8080", 8080)).toBe("302 https://a/https");
   });
 
   test("HTTPRouteBackendRequestRedirect and -BackendURLRewrite: a rule's only backend may have them", () => {
@@ -124,7 +126,7 @@ describe("filters", () => {
       `{ type: URLRewrite, urlRewrite: { path: ${settings} } }`;
     const full = "{ type: ReplaceFullPath, replaceFullPath: /full }";
     const prefix = "{ type: ReplacePrefixMatch, replacePrefixMatch: /new }";
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(HTTP) +
         rules(
           only("/a", redirects(full)),
@@ -152,8 +154,8 @@ describe("filters", () => {
     const edits = `{ set: [{ name: X-Set, value: new }, { name: x-set, value: other }], add: [{ name: X-Add, value: added }], remove: [X-Remove] }`;
     const yaml =
       gateway(HTTP) + rules(`filters: [${filter("RequestHeaderModifier", edits)}], ${to("v1")}`);
-    const asked = "GET /; host: a; x-set: old; x-add: old; x-remove: old";
-    const got = seen(expectAnswers(yaml, []).ask(asked));
+    const request = "GET /; host: a; x-set: old; x-add: old; x-remove: old";
+    const got = seen(expectResponses(yaml, []).rawResponse(request));
     expect(got.filter((line) => /^x-(set|add|remove)/.test(line)).sort()).toEqual([
       "x-add: added",
       "x-add: old",
@@ -164,13 +166,13 @@ describe("filters", () => {
   test("HTTPRouteRequestHeaderModifierBackendWeights: a backend has headers of its own", () => {
     const ref = (app: string) =>
       `{ name: ${app}, port: 80, filters: [${filter("RequestHeaderModifier", `{ set: [{ name: backend, value: ${app} }] }`)}] }`;
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(HTTP) + rules(`backendRefs: [${ref("v1")}, ${ref("v2")}]`),
       [],
     );
     const got = new Set<string>();
     for (let i = 0; i < 20; i++) {
-      const [, body = ""] = world.ask("GET /; host: a").split("\r\n\r\n");
+      const [, body = ""] = world.rawResponse("GET /; host: a").split("\r\n\r\n");
       got.add(`${body.slice(0, 2)} ${/backend: (\w+)/.exec(body)?.[1]}`);
     }
     expect([...got].sort()).toEqual(["v1 v1", "v2 v2"]);
@@ -178,7 +180,7 @@ describe("filters", () => {
 
   test("HTTPRouteResponseHeaderModifier and HTTPRouteCORS", () => {
     const cors = `{ allowOrigins: ["https://www.foo.com", "https://*.bar.com"], allowMethods: [GET, OPTIONS], allowHeaders: [x-1, x-2], exposeHeaders: [x-3], allowCredentials: true }`;
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(HTTP) +
         rules(
           `filters: [${filter("CORS", cors)}, ${filter("ResponseHeaderModifier", "{ set: [{ name: x-set, value: yes-set }] }")}], ${to("v1")}`,
@@ -186,12 +188,12 @@ describe("filters", () => {
       [],
     );
     const preflight = (origin: string) =>
-      world.ask(
+      world.rawResponse(
         `OPTIONS /; host: a; origin: ${origin}; access-control-request-method: GET; access-control-request-headers: x-1`,
       );
     for (const origin of ["https://www.foo.com", "https://www.bar.com"]) {
-      const answer = preflight(origin);
-      expect(answer).toStartWith("HTTP/1.1 200");
+      const response = preflight(origin);
+      expect(response).toStartWith("HTTP/1.1 200");
       for (const line of [
         `access-control-allow-origin: ${origin}`,
         "access-control-allow-methods: GET,OPTIONS",
@@ -199,10 +201,10 @@ describe("filters", () => {
         "access-control-allow-credentials: true",
         "access-control-max-age: 5",
       ])
-        expect(answer).toContain(`${line}\r\n`);
+        expect(response).toContain(`${line}\r\n`);
     }
     expect(preflight("https://foobar.com")).not.toContain("access-control-allow-origin");
-    const simple = world.ask("GET /; host: a; origin: https://a.bar.com");
+    const simple = world.rawResponse("GET /; host: a; origin: https://a.bar.com");
     expect(simple).toContain("access-control-allow-origin: https://a.bar.com\r\n");
     expect(simple).toContain("access-control-expose-headers: x-3\r\n");
     expect(simple).toContain("x-set: yes-set\r\n");
@@ -211,7 +213,7 @@ describe("filters", () => {
 
 describe("backends", () => {
   test("HTTPRouteInvalidNonExistentBackendRef, -BackendRefUnknownKind, and rules without a backend: 500", () => {
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ ${path("/absent")} }], ${to("absent")}`,
@@ -239,10 +241,10 @@ describe("backends", () => {
     const weighted = (...all: readonly (readonly [string, number])[]) =>
       `backendRefs: [${all.map(([app, weight]) => `{ name: ${app}, port: 80, weight: ${weight} }`).join()}]`;
     const shares = (backends: string): Record<string, number> => {
-      const world = expectAnswers(gateway(HTTP) + rules(backends), []);
+      const world = expectResponses(gateway(HTTP) + rules(backends), []);
       const counts: Record<string, number> = {};
       for (let i = 0; i < 100; i++) {
-        const got = world.answer("GET /; host: a");
+        const got = world.response("GET /; host: a");
         counts[got] = (counts[got] ?? 0) + 1;
       }
       return counts;
@@ -258,15 +260,18 @@ describe("backends", () => {
   test("HTTPRouteReferenceGrant: Services of another namespace must allow it", () => {
     const backends = "backendRefs: [{ name: other, namespace: elsewhere, port: 80 }]";
     const yaml = gateway(HTTP) + OTHER + rules(backends);
-    const rows = (answer: string) => [["GET /; host: a", answer]] as const;
+    const rows = (response: string) => [["GET /; host: a", response]] as const;
     const from = "kind: HTTPRoute, namespace: default";
-    expectAnswers(yaml + grant(from, "kind: Service"), rows("200 other"));
-    expectAnswers(yaml + grant(from, "kind: Service, name: other"), rows("200 other"));
-    expectAnswers(yaml + grant(from, "kind: Service, name: another"), rows("500"));
-    expectAnswers(yaml + grant(from, "kind: Secret"), rows("500"));
-    expectAnswers(yaml + grant("kind: Gateway, namespace: default", "kind: Service"), rows("500"));
-    expectAnswers(yaml + grant("kind: HTTPRoute, namespace: b", "kind: Service"), rows("500"));
-    expect(warningsOf(expectAnswers(yaml, rows("500")))).toEqual([
+    expectResponses(yaml + grant(from, "kind: Service"), rows("200 other"));
+    expectResponses(yaml + grant(from, "kind: Service, name: other"), rows("200 other"));
+    expectResponses(yaml + grant(from, "kind: Service, name: another"), rows("500"));
+    expectResponses(yaml + grant(from, "kind: Secret"), rows("500"));
+    expectResponses(
+      yaml + grant("kind: Gateway, namespace: default", "kind: Service"),
+      rows("500"),
+    );
+    expectResponses(yaml + grant("kind: HTTPRoute, namespace: b", "kind: Service"), rows("500"));
+    expect(warningsOf(expectResponses(yaml, rows("500")))).toEqual([
       "HTTPRoute default/web: spec.rules[0].backendRefs[0].namespace is elsewhere, where no ReferenceGrant lets HTTPRoutes of default name Service other",
     ]);
   });
@@ -283,9 +288,9 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
   const CALLERS = caller("default") + caller("consumer");
   const SERVICE = 'group: "", kind: Service, name: v1';
   const within = (yaml: string, rows: readonly (readonly [string, string, string])[]) => {
-    const world = expectAnswers(CALLERS + yaml, []);
+    const world = expectResponses(CALLERS + yaml, []);
     const got = rows.map(([namespace, request]) =>
-      world.answerWithin(`of-${namespace}`, "v1", request),
+      world.responseWithin(`of-${namespace}`, "v1", request),
     );
     expect(got).toEqual(rows.map(([, , wanted]) => wanted));
     return world;
@@ -322,8 +327,8 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
   });
 
   test("MeshPorts: for one port by its number or name; a port that is not there is told", () => {
-    const at = (place: string) =>
-      route(`{ parentRefs: [{ ${SERVICE}, ${place} }], rules: [{ ${to("v2")} }] }`);
+    const at = (selector: string) =>
+      route(`{ parentRefs: [{ ${SERVICE}, ${selector} }], rules: [{ ${to("v2")} }] }`);
     within(at("port: 80"), [["default", "GET /; host: v1", "200 v2"]]);
     const other = within(at("port: 81"), [["default", "GET /; host: v1", "200 v1"]]);
     expect(warningsOf(other)).toEqual([
@@ -344,10 +349,11 @@ spec:
 ---
 `;
     const parent = "{ kind: ServiceEntry, group: networking.istio.io, name: news }";
-    const leads = route(`{ parentRefs: [${parent}], rules: [{ ${to("v2")} }] }`);
-    const world = within(entry + leads, [["default", "GET /; host: v1", "200 v1"]]);
-    const ask = (host: string) => world.answerWithin("of-default", host, `GET /; host: ${host}`);
-    expect(["one.example.com", "two.example.com"].map(ask)).toEqual(["200 v2", "200 v2"]);
+    const attached = route(`{ parentRefs: [${parent}], rules: [{ ${to("v2")} }] }`);
+    const world = within(entry + attached, [["default", "GET /; host: v1", "200 v1"]]);
+    const responseFor = (host: string) =>
+      world.responseWithin("of-default", host, `GET /; host: ${host}`);
+    expect(["one.example.com", "two.example.com"].map(responseFor)).toEqual(["200 v2", "200 v2"]);
     expect(warningsOf(world)).toEqual([]);
   });
 
@@ -365,7 +371,7 @@ spec: { hosts: [v1], http: [{ route: [{ destination: { host: v3 } }] }] }
 });
 
 test("what is attached to nothing is told, with the place", () => {
-  const cases: readonly (readonly [parent: string, told: string])[] = [
+  const cases: readonly (readonly [parent: string, warning: string])[] = [
     [
       "{ name: absent }",
       "spec.parentRefs[0].name means Gateway default/absent of gateway.networking.k8s.io: there is none",
@@ -391,12 +397,12 @@ test("what is attached to nothing is told, with the place", () => {
       "spec.parentRefs[0].name means Service default/absent: there is none",
     ],
   ];
-  for (const [parent, told] of cases) {
+  for (const [parent, warning] of cases) {
     const yaml = gateway(HTTP) + route(`{ parentRefs: [${parent}], rules: [{ ${to("v1")} }] }`);
-    const world = expectAnswers(yaml, [["GET /; host: a", "404"]]);
-    expect(warningsOf(world)).toEqual([`HTTPRoute default/web: ${told}`]);
+    const world = expectResponses(yaml, [["GET /; host: a", "404"]]);
+    expect(warningsOf(world)).toEqual([`HTTPRoute default/web: ${warning}`]);
   }
-  expectAnswers(gateway(HTTP) + route(`{ ${TO_GATEWAY}, rules: [{ ${to("v1")} }] }`), [
+  expectResponses(gateway(HTTP) + route(`{ ${TO_GATEWAY}, rules: [{ ${to("v1")} }] }`), [
     ["GET /; host: a", "200 v1"],
   ]);
 });

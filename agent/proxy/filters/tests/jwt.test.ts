@@ -1,11 +1,11 @@
 // End users on the way to an app: what passes, what the app gets to see, and what a client cannot make it believe.
 import { beforeAll, describe, expect, test } from "bun:test";
-import { answerEach, Hop, OK } from "../../../../test/support/http/one-hop.ts";
+import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import {
   allows,
-  asksHttp,
-  guarded,
-  said,
+  checkText,
+  httpProvider,
+  withExtAuthz,
 } from "../../../../test/support/mesh/ext-authz-fixture.ts";
 import {
   endpoint,
@@ -40,8 +40,8 @@ const rulesOf = (...jwtRules: JwtRule[]) =>
     "istio-system",
   );
 
-function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, says = OK): Hop {
-  const hop = new Hop(answerEach(says), { way: "inbound", accessLog: "on" });
+function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, appResponse = OK): Hop {
+  const hop = new Hop(respondEach(appResponse), { way: "inbound", accessLog: "on" });
   const own = rule.jwksUri === undefined ? { jwks: keySetOf(signer) } : {};
   const tokenRules = rulesOf({ issuer: ISSUER, ...own, ...rule });
   hop.mesh.swapServer({ workloads: [serverWorkload({ tokenRules, ...changes })] });
@@ -50,7 +50,7 @@ function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, says 
 
 /** Signatures are verified in real time, all else in the fixture's. */
 async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<void> {
-  for (let i = 0; i < 50 && hop.mesh[side].plane.context.heldRequests > 0; i++) {
+  for (let i = 0; i < 50 && hop.mesh[side].plane.context.pausedRequests > 0; i++) {
     await hop.mesh[side].tokensVerified();
     hop.pass(1);
   }
@@ -65,17 +65,17 @@ async function settleTokens(hop: Hop): Promise<void> {
   }
 }
 
-interface Asked {
+interface RequestParts {
   readonly method?: string;
   readonly target?: string;
   readonly fields?: string;
 }
-async function ask(hop: Hop, { method = "GET", target = "/a", fields = "" }: Asked) {
+async function request(hop: Hop, { method = "GET", target = "/a", fields = "" }: RequestParts) {
   const [before, seen] = [hop.client.text.length, hop.seen.length];
-  hop.say(`${method} ${target} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+  hop.send(`${method} ${target} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
   await settle(hop);
-  const answer = hop.client.text.slice(before);
-  return { status: Number(answer.slice(9, 12)), answer, app: hop.seen.slice(seen) };
+  const response = hop.client.text.slice(before);
+  return { status: Number(response.slice(9, 12)), response, app: hop.seen.slice(seen) };
 }
 const bearer = (token: string): string => `Authorization: Bearer ${token}\r\n`;
 
@@ -84,10 +84,10 @@ describe("the app", () => {
     const hop = appWith();
     const fields = bearer(await alice());
     for (let i = 0; i < 2; i++) {
-      const { status, app } = await ask(hop, { fields });
+      const { status, app } = await request(hop, { fields });
       expect([status, app.includes("uthorization")]).toEqual([200, false]);
     }
-    hop.say(`GET /b HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+    hop.send(`GET /b HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
     expect(hop.seen).toContain("GET /b ");
     hop.expectNothingLeft();
   });
@@ -104,7 +104,7 @@ describe("the app", () => {
       [`a=1;access_token=${token}&b=1`, "/a?a=1&b=1"],
       [`access.token=${token}&b=1`, "/a?b=1"],
     ]) {
-      const { status, app } = await ask(hop, { target: `/a?${query}` });
+      const { status, app } = await request(hop, { target: `/a?${query}` });
       expect([status, app.split(" ")[1]]).toEqual([200, left ?? ""]);
       expect(app).toContain("\r\nhost: server\r\n");
     }
@@ -115,9 +115,9 @@ describe("the app", () => {
   test("gets the token where it is to be forwarded", async () => {
     const hop = appWith({ forwardOriginalToken: true });
     const fields = bearer(await alice());
-    expect((await ask(hop, { fields })).app).toContain(fields);
+    expect((await request(hop, { fields })).app).toContain(fields);
     const target = `/a?access_token=${await alice()}`;
-    expect((await ask(hop, { target })).app).toStartWith(`GET ${target} `);
+    expect((await request(hop, { target })).app).toStartWith(`GET ${target} `);
   });
 
   test("is told claims that no client can write, in whatever disguise", async () => {
@@ -127,22 +127,22 @@ describe("the app", () => {
     });
     const forged =
       "x-user-name: root\r\nX_User_Name: root\r\nx.user-name: root\r\nX-Jwt-Payload: e30\r\n";
-    const { app } = await ask(hop, { fields: forged + bearer(await alice()) });
+    const { app } = await request(hop, { fields: forged + bearer(await alice()) });
     expect(app.match(/^x.user.name: .*$/gim)).toEqual(["x-user-name: alice"]);
     expect(app.match(/^x-jwt-payload: .*$/gim)?.length).toBe(1);
-    const stranger = await ask(hop, { fields: forged });
-    expect([stranger.status, /user.name|payload/i.test(stranger.app)]).toEqual([200, false]);
+    const anonymous = await request(hop, { fields: forged });
+    expect([anonymous.status, /user.name|payload/i.test(anonymous.app)]).toEqual([200, false]);
     const preflight = `${forged}origin: http://a\r\naccess-control-request-method: PUT\r\n`;
-    expect((await ask(hop, { method: "OPTIONS", fields: preflight })).app).not.toMatch(
+    expect((await request(hop, { method: "OPTIONS", fields: preflight })).app).not.toMatch(
       /user.name/i,
     );
     const trailers = "transfer-encoding: chunked\r\n\r\n0\r\nX_User-Name: root\r\n";
-    expect((await ask(hop, { method: "POST", fields: trailers })).app).not.toMatch(/root/);
+    expect((await request(hop, { method: "POST", fields: trailers })).app).not.toMatch(/root/);
   });
 
   test("is not shown a token that is written past the check", async () => {
     const hop = appWith({ fromHeaders: [{ name: "x-jwt" }] });
-    const { status, app } = await ask(hop, { fields: "x_jwt: forged\r\n" });
+    const { status, app } = await request(hop, { fields: "x_jwt: forged\r\n" });
     expect([status, app.includes("forged")]).toEqual([200, false]);
   });
 });
@@ -150,13 +150,13 @@ describe("the app", () => {
 describe("refused", () => {
   test("an invalid token gets 401 and is told why, one for others 403; the decision is on record", async () => {
     const hop = appWith({ audiences: ["orders"] });
-    const bad = await ask(hop, { target: '/a"b?c', fields: bearer("a.b.c") });
+    const bad = await request(hop, { target: '/a"b?c', fields: bearer("a.b.c") });
     expect(bad.status).toBe(401);
-    expect(bad.answer).toContain(
+    expect(bad.response).toContain(
       '\r\nwww-authenticate: Bearer realm="http://server/a%22b", error="invalid_token"\r\n',
     );
-    expect(bad.answer).toContain("Jwt header is an invalid JSON; why: meshctl explain ");
-    const other = await ask(hop, { fields: bearer(await alice({ aud: "cart" })) });
+    expect(bad.response).toContain("Jwt header is an invalid JSON; why: meshctl explain ");
+    const other = await request(hop, { fields: bearer(await alice({ aud: "cart" })) });
     expect([other.status, other.app]).toEqual([403, ""]);
     expect(hop.mesh.server.refusals).toMatchObject([
       { cause: "authentication", by: "Jwt header is an invalid JSON" },
@@ -171,17 +171,17 @@ describe("refused", () => {
     const hop = appWith();
     const preflight = "origin: http://a\r\naccess-control-request-method: PUT\r\n";
     const fields = preflight + bearer("expired");
-    expect((await ask(hop, { method: "OPTIONS", fields })).status).toBe(200);
-    expect((await ask(hop, { method: "OPTIONS", fields: bearer("expired") })).status).toBe(401);
-    expect((await ask(hop, { method: "GET", fields })).status).toBe(401);
+    expect((await request(hop, { method: "OPTIONS", fields })).status).toBe(200);
+    expect((await request(hop, { method: "OPTIONS", fields: bearer("expired") })).status).toBe(401);
+    expect((await request(hop, { method: "GET", fields })).status).toBe(401);
   });
 
   test("an issuer that does not answer costs its own requests the time it was given, and no others", async () => {
     const hop = appWith({ jwksUri: `${ISSUER}/keys`, timeout: "2s" });
-    hop.say(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
+    hop.send(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
     expect([hop.client.text, hop.mesh.server.wantedKeys]).toEqual(["", [`${ISSUER}/keys`]]);
     const other = hop.dial();
-    hop.say("GET /b HTTP/1.1\r\nhost: server\r\n\r\n", other);
+    hop.send("GET /b HTTP/1.1\r\nhost: server\r\n\r\n", other);
     expect(other.text).toStartWith("HTTP/1.1 200");
     hop.pass(3_100);
     expect(hop.client.text).toStartWith("HTTP/1.1 401");
@@ -205,21 +205,21 @@ test("a request whose token must be verified again, since keys changed while it 
   const hop = appWith({ jwksUri }, limits, "");
   const other = await Signer.make("ES256", "other");
   const publish = (...signers: Signer[]) =>
-    hop.mesh.server.plane.endUsers.hear([
+    hop.mesh.server.plane.endUsers.onKeys([
       { url: jwksUri, keys: parseKeySet(keySetOf(...signers)) },
     ]);
   publish(signer, other);
   const text = `GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`;
   const clients = [hop.client, hop.dial()];
   for (const client of clients) {
-    hop.say(text, client);
+    hop.send(text, client);
     await settleTokens(hop);
   }
   expect(hop.apps).toHaveLength(1);
   publish(signer);
-  hop.answer(OK, 0);
+  hop.respond(OK, 0);
   await settle(hop);
-  hop.answer(OK, hop.apps.length - 1);
+  hop.respond(OK, hop.apps.length - 1);
   expect(clients.map((client) => client.text.slice(9, 12))).toEqual(["200", "200"]);
 });
 
@@ -229,16 +229,16 @@ test("a valid token stays valid when another key goes away while it is verified"
   const other = await Signer.make("ES256", "other");
   for (const signers of [[signer, other], [signer]]) {
     const keys = parseKeySet(keySetOf(...signers));
-    hop.mesh.server.plane.endUsers.hear([{ url: jwksUri, keys }]);
+    hop.mesh.server.plane.endUsers.onKeys([{ url: jwksUri, keys }]);
     if (signers.length > 1)
-      hop.say(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
+      hop.send(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
   }
   await settle(hop);
   expect(hop.statuses).toEqual([200]);
 });
 
 test("routes of a calling workload follow the claims of its users", async () => {
-  const hop = new Hop(answerEach(OK), { way: "outbound" });
+  const hop = new Hop(respondEach(OK), { way: "outbound" });
   const beta = {
     "@request.auth.claims.group": { exact: "beta" },
     "@request.auth.claims[plan][name]": {},
@@ -255,19 +255,19 @@ test("routes of a calling workload follow the claims of its users", async () => 
     services: [service({}, [toBeta, forwardRoute()])],
     endpoints: [endpoint(0, { mesh: undefined })],
   });
-  const answerTo = async (fields: string): Promise<number> => {
+  const statusFor = async (fields: string): Promise<number> => {
     hop.client.take();
-    hop.say(`GET / HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+    hop.send(`GET / HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
     await settle(hop, "client");
     return Number(hop.client.text.slice(9, 12));
   };
   const claims = { group: "beta", plan: { name: "gold" } };
-  expect(await answerTo(bearer(await alice(claims)))).toBe(299);
-  expect(await answerTo(bearer(await alice({ group: "beta" })))).toBe(200);
-  expect(await answerTo(bearer(await alice({ ...claims, old: "x" })))).toBe(200);
-  expect(await answerTo("")).toBe(200);
+  expect(await statusFor(bearer(await alice(claims)))).toBe(299);
+  expect(await statusFor(bearer(await alice({ group: "beta" })))).toBe(200);
+  expect(await statusFor(bearer(await alice({ ...claims, old: "x" })))).toBe(200);
+  expect(await statusFor("")).toBe(200);
   const forged = bearer(`${await alice(claims)}x`);
-  expect(await answerTo(forged)).toBe(200); // the called host refuses it, if it wants to
+  expect(await statusFor(forged)).toBe(200); // the called host refuses it, if it wants to
   expect(hop.seen).toContain(forged);
 });
 
@@ -291,11 +291,11 @@ describe("policies", () => {
       ),
     );
     const fields = bearer(await alice({ team: "blue" }));
-    expect((await ask(hop, { target: "/user" })).status).toBe(403);
-    expect((await ask(hop, { target: "/user", fields })).status).toBe(200);
-    expect((await ask(hop, { target: "/user" })).status).toBe(403);
-    expect((await ask(hop, { target: "/team", fields })).status).toBe(200);
-    expect((await ask(hop, { target: "/team", fields: "x-team: blue\r\n" })).status).toBe(403);
+    expect((await request(hop, { target: "/user" })).status).toBe(403);
+    expect((await request(hop, { target: "/user", fields })).status).toBe(200);
+    expect((await request(hop, { target: "/user" })).status).toBe(403);
+    expect((await request(hop, { target: "/team", fields })).status).toBe(200);
+    expect((await request(hop, { target: "/team", fields: "x-team: blue\r\n" })).status).toBe(403);
   });
 
   test("explain a refusal by the user whom the token named", async () => {
@@ -304,8 +304,8 @@ describe("policies", () => {
       only({ when: [{ key: "request.auth.claims[group]", values: ["beta"] }] }),
     );
     const fields = bearer(await alice({ group: "alpha", secret: "x" }));
-    const { answer } = await ask(hop, { fields });
-    const id = /x-ironmesh-decision: (\S+)/.exec(answer)?.[1] ?? "";
+    const { response } = await request(hop, { fields });
+    const id = /x-ironmesh-decision: (\S+)/.exec(response)?.[1] ?? "";
     const found = hop.mesh.server.decisions.find(id);
     expect(JSON.stringify(found?.record)).not.toContain("secret");
     if (found === undefined) throw new Error("no decision");
@@ -322,7 +322,7 @@ describe("policies", () => {
       "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n";
     const hop = appWith({}, users, switching);
     const fields = `connection: upgrade\r\nupgrade: chat\r\n${bearer(await alice())}`;
-    expect((await ask(hop, { fields })).status).toBe(101);
+    expect((await request(hop, { fields })).status).toBe(101);
     const tokenRules = rulesOf({ issuer: ISSUER, jwks: keySetOf(signer) });
     hop.mesh.swapServer({ version: 3, workloads: [serverWorkload({ tokenRules, ...users })] });
     hop.pass();
@@ -334,12 +334,12 @@ test("an outside authority sees what the app would: claims of the token, and not
   const rule = { issuer: ISSUER, jwks: keySetOf(signer), fromParams: ["key"] };
   const outputClaimToHeaders = [{ header: "x-sub", claim: "sub" }];
   const tokenRules = rulesOf({ ...rule, outputClaimToHeaders });
-  const gate = asksHttp("gate", { shown: ["x-sub"] } as never);
-  const { hop, questions } = guarded(allows(), gate, {}, { tokenRules });
-  hop.say(`GET /a?x=1&key=${await alice()}&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: root\r\n\r\n`);
+  const gate = httpProvider("gate", { shown: ["x-sub"] } as never);
+  const { hop, checks } = withExtAuthz(allows(), gate, {}, { tokenRules });
+  hop.send(`GET /a?x=1&key=${await alice()}&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: root\r\n\r\n`);
   await settle(hop);
   expect(hop.statuses).toEqual([200]);
-  expect(said(questions)).toStartWith(
+  expect(checkText(checks)).toStartWith(
     "GET /check/a?x=1&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: alice\r\n",
   );
   expect(hop.seen).toStartWith("GET /a?x=1&y=2 HTTP/1.1\r\n");

@@ -4,7 +4,11 @@ import { expect, test } from "bun:test";
 import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
 import { type Hop, OK } from "../../../../test/support/http/one-hop.ts";
-import { allows, guarded, seesBody } from "../../../../test/support/mesh/ext-authz-fixture.ts";
+import {
+  allows,
+  providerWithBody,
+  withExtAuthz,
+} from "../../../../test/support/mesh/ext-authz-fixture.ts";
 import { serverWorkload } from "../../../../test/support/mesh/mesh-fixture.ts";
 import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
 import { parseKeySet } from "../../../api/security/jwks.ts";
@@ -34,7 +38,7 @@ interface Client {
   rest: string;
 }
 
-function answerSome(ends: readonly TextEnd[], text: string, random: SeededRandom): void {
+function respondToSome(ends: readonly TextEnd[], text: string, random: SeededRandom): void {
   for (const end of ends) {
     if (end.closed !== undefined || !WHOLE.test(end.text) || random.unit() < 0.5) continue;
     end.take();
@@ -60,23 +64,23 @@ async function run(
   const random = new SeededRandom(seed);
   const pick = (count: number): number => Math.floor(random.unit() * count);
   const more = { tokenRules, concurrencyLimit: limitOf(2) };
-  const { hop, questions } = guarded(() => {}, seesBody(), {}, more, "");
+  const { hop, checks } = withExtAuthz(() => {}, providerWithBody(), {}, more, "");
   const { plane, slots } = hop.mesh.server;
   const publish = (count: number) => {
     const keys = parseKeySet(keySetOf(...signers.slice(0, count)));
-    plane.endUsers.hear([{ url: KEYS_URL, keys }]);
+    plane.endUsers.onKeys([{ url: KEYS_URL, keys }]);
   };
   publish(2);
   const snapshot = plane.view?.snapshot;
   const authorization = snapshot?.workloads[0]?.authorization;
   const clients: Client[] = [];
-  const step = async (what: number): Promise<void> => {
-    if (what < 4) clients.push(newClient(hop, tokens[pick(tokens.length)] ?? "", random));
-    else if (what === 4) clients.splice(pick(clients.length), 1)[0]?.end.stream?.reset();
-    else if (what === 5) {
+  const step = async (action: number): Promise<void> => {
+    if (action < 4) clients.push(newClient(hop, tokens[pick(tokens.length)] ?? "", random));
+    else if (action === 4) clients.splice(pick(clients.length), 1)[0]?.end.stream?.reset();
+    else if (action === 5) {
       const outside = authorization?.outside?.map((one) => ({
         ...one,
-        authority: { ...one.authority, statusOnError: 500 + pick(2) }, // a change has it asked again
+        provider: { ...one.provider, statusOnError: 500 + pick(2) }, // a change has it asked again
       }));
       const concurrencyLimit = limitOf(1 + pick(3));
       const changes = { ...more, authorization: { ...authorization, outside }, concurrencyLimit };
@@ -88,21 +92,21 @@ async function run(
       client.end.send(bytesOfLatin1(client.rest.slice(0, sent)));
       client.rest = client.rest.slice(sent);
     }
-    answerSome(questions, allows(), random);
-    answerSome(hop.apps, OK, random);
+    respondToSome(checks, allows(), random);
+    respondToSome(hop.apps, OK, random);
     hop.pass(pick(20));
-    if (what < 7) publish(1 + pick(2));
+    if (action < 7) publish(1 + pick(2));
     await new Promise((resolve) => setTimeout(resolve, 0)); // signatures are verified in real time
   };
   for (let i = 0; i < STEPS; i++) await step(pick(8));
   const drain = (): Promise<void> => hop.mesh.server.tokensVerified().then(() => step(7));
-  for (let i = 0; i < 500 && plane.context.heldRequests + slots.read(500) > 0; i++) await drain();
+  for (let i = 0; i < 500 && plane.context.pausedRequests + slots.read(500) > 0; i++) await drain();
   for (let i = 0; i < 20; i++) await drain();
   for (const { end, requests } of clients) {
     const statuses = Array.from(end.text.matchAll(/HTTP\/1.1 (\d+)/g), ([, status]) => status);
     expect([seed, ...statuses]).toEqual([seed, ...Array.from({ length: requests }, () => "200")]);
   }
-  const { roomForRequests, roomForBytes } = plane.context;
+  const { pausedRequestQuota: roomForRequests, pausedByteQuota: roomForBytes } = plane.context;
   const held = [roomForRequests, roomForBytes].flatMap(({ used, callers }) => [used, callers]);
   expect([...held, ...SLOTS.map((slot) => slots.read(slot))]).toEqual(
     Array.from({ length: held.length + SLOTS.length }, () => 0),

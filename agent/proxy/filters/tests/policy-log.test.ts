@@ -2,10 +2,10 @@
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
-  ask,
   ok,
+  responding,
+  sendRequest,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -29,7 +29,7 @@ function serving(authorization: Authorization): MeshFixture {
   mesh.swapServer({ workloads: [serverWorkload({ authorization })] });
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   return mesh;
 }
@@ -39,8 +39,8 @@ const counted = (mesh: MeshFixture, would: "deny" | "allow"): number =>
 
 test("a DENY in dry run lets the request pass, and says what it would have done", () => {
   const mesh = serving({ ...OPEN, dryRun: { deny: [DENY_ALL], allow: [] } });
-  const asked = "GET /a HTTP/1.1\r\nhost: server\r\nx-request-id: 7\r\n\r\n";
-  expect(ask(mesh, asked)).toStartWith("HTTP/1.1 200 ");
+  const request = "GET /a HTTP/1.1\r\nhost: server\r\nx-request-id: 7\r\n\r\n";
+  expect(sendRequest(mesh, request)).toStartWith("HTTP/1.1 200 ");
   expect(counted(mesh, "deny")).toBe(1);
   expect(mesh.server.records()).toEqual([
     expect.objectContaining({
@@ -59,28 +59,28 @@ test("an ALLOW in dry run admits nobody yet", () => {
     allow: [ALLOW_NONE],
     dryRun: { deny: [], allow: [ALLOW_NONE, ALLOW_ALL] },
   });
-  expect(ask(mesh)).toStartWith("HTTP/1.1 403 ");
+  expect(sendRequest(mesh)).toStartWith("HTTP/1.1 403 ");
   expect([counted(mesh, "deny"), counted(mesh, "allow")]).toEqual([0, 1]);
 });
 
 test("an AUDIT policy logs what it matches, also what another policy refuses", () => {
   const audit = [{ policy: "default/audit", rules: [EVERYBODY] }];
-  for (const [authorization, answer] of [
+  for (const [authorization, status] of [
     [{ ...OPEN, audit }, "200"],
     [{ deny: [DENY_ALL], allow: [], audit }, "403"],
   ] as const) {
     const mesh = serving(authorization);
-    expect(ask(mesh)).toStartWith(`HTTP/1.1 ${answer} `);
+    expect(sendRequest(mesh)).toStartWith(`HTTP/1.1 ${status} `);
     const policy = { workload: "default/server", policy: "default/audit" };
     expect(mesh.server.count("ironmesh_audited_total", policy)).toBe(1);
-    const allowed = String(answer === "200");
+    const allowed = String(status === "200");
     expect(mesh.server.records()).toMatchObject([{ audited_by: "default/audit", allowed }]);
   }
 });
 
 test("nothing is said where the dry runs would change nothing", () => {
   const mesh = serving({ ...OPEN, dryRun: { deny: [], allow: [ALLOW_ALL] } });
-  expect(ask(mesh)).toStartWith("HTTP/1.1 200 ");
+  expect(sendRequest(mesh)).toStartWith("HTTP/1.1 200 ");
   expect(mesh.server.records()).toEqual([]);
 });
 
@@ -121,9 +121,11 @@ test("a WebSocket is counted once for the same policies, and again for new ones"
   const upgrade = "connection: upgrade\r\nupgrade: chat\r\n\r\n";
   app(
     mesh,
-    answering(() => `HTTP/1.1 101 Switching Protocols\r\n${upgrade}`),
+    responding(() => `HTTP/1.1 101 Switching Protocols\r\n${upgrade}`),
   );
-  expect(ask(mesh, `GET / HTTP/1.1\r\nhost: server\r\n${upgrade}`)).toStartWith("HTTP/1.1 101 ");
+  expect(sendRequest(mesh, `GET / HTTP/1.1\r\nhost: server\r\n${upgrade}`)).toStartWith(
+    "HTTP/1.1 101 ",
+  );
   swap(3);
   settle(mesh);
   swap(4, "default/new");

@@ -1,7 +1,7 @@
 // A Rollout through the data path of one agent, which no server helps: who gets which version, and when a bad one gets no more.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answering } from "../../../../test/support/http/http-conversation.ts";
+import { responding } from "../../../../test/support/http/http-conversation.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
 
@@ -48,7 +48,7 @@ interface App {
 
 /** One client with one connection. */
 class Shop extends DocumentMesh {
-  readonly asked: Record<string, number> = { [OLD]: 0, [NEW]: 0 };
+  readonly requests: Record<string, number> = { [OLD]: 0, [NEW]: 0 };
   readonly #client: TextEnd;
 
   constructor(text: string, weight: number, apps: { [address: string]: App } = {}) {
@@ -61,13 +61,13 @@ class Shop extends DocumentMesh {
     const { status = () => 200 } = app;
     this.fabric.host(address).listen(80, (stream) => {
       const end = new TextEnd().attach(stream);
-      const answer = answering(() => {
-        const nth = this.asked[address] ?? 0;
-        this.asked[address] = nth + 1;
+      const response = responding(() => {
+        const nth = this.requests[address] ?? 0;
+        this.requests[address] = nth + 1;
         return `HTTP/1.1 ${status(nth)} X\r\n${app.fields ?? ""}content-length: ${address.length}\r\n\r\n${address}`;
       });
       end.onText = () => {
-        const text = answer(end);
+        const text = response(end);
         const { afterMs = 0 } = app;
         if (text === undefined || afterMs === Number.POSITIVE_INFINITY) return;
         if (afterMs === 0) end.send(text);
@@ -77,22 +77,22 @@ class Shop extends DocumentMesh {
   }
 
   /** The client's response. */
-  ask(fields = "", client = this.#client): string {
+  request(fields = "", client = this.#client): string {
     client.send(`GET / HTTP/1.1\r\nhost: shop.example\r\n${fields}\r\n`);
     this.clock.until(() => /\r\n\r\n192.0.2.\d$/.test(client.text));
     return client.take();
   }
 
   /** From a client of its own each, which waits for as long as it takes. */
-  callOften(times: number): void {
+  requestConcurrently(times: number): void {
     for (let i = 0; i < times; i++) {
       this.dial("shop.example", 80).send("GET / HTTP/1.1\r\nhost: shop.example\r\n\r\n");
       this.clock.pass(10);
     }
   }
 
-  askOften(times: number, fields = ""): void {
-    for (let i = 0; i < times; i++) this.ask(fields);
+  requestMany(times: number, fields = ""): void {
+    for (let i = 0; i < times; i++) this.request(fields);
     expect(this.bugs).toEqual([]);
   }
 }
@@ -127,30 +127,30 @@ describe("a Rollout's share", () => {
       [100, 400, 400],
     ] as const) {
       const shop = new Shop(`${route}${rollout()}`, weight);
-      shop.askOften(400);
-      expect(shop.asked[NEW]).toBeGreaterThanOrEqual(least);
-      expect(shop.asked[NEW]).toBeLessThanOrEqual(most);
+      shop.requestMany(400);
+      expect(shop.requests[NEW]).toBeGreaterThanOrEqual(least);
+      expect(shop.requests[NEW]).toBeLessThanOrEqual(most);
     }
   });
 
   test("leaves alone what goes to the new version by a rule of its own", () => {
     const shop = new Shop(`${ROUTE(TO_V1)}${rollout()}`, 0);
-    expect(shop.ask("tester: yes\r\n")).toEndWith(NEW);
-    expect(shop.ask()).toEndWith(OLD);
+    expect(shop.request("tester: yes\r\n")).toEndWith(NEW);
+    expect(shop.request()).toEndWith(OLD);
   });
 
   test("keeps a client with its version by a cookie, which it is given", () => {
     const shop = new Shop(rollout("  cookie: group\n"), 50);
     const versions = new Set<string>();
     for (let i = 0; i < 20; i++) {
-      const first = shop.ask();
+      const first = shop.request();
       const cookie = /set-cookie: (group=[0-9a-f]{16}); Path=\/; HttpOnly/.exec(first)?.[1];
       const version = first.slice(-9);
       versions.add(version);
       for (let again = 0; again < 5; again++) {
-        const answer = shop.ask(`cookie: a=b; ${cookie}\r\n`);
-        expect(answer).toEndWith(version);
-        expect(answer).not.toContain("set-cookie");
+        const response = shop.request(`cookie: a=b; ${cookie}\r\n`);
+        expect(response).toEndWith(version);
+        expect(response).not.toContain("set-cookie");
       }
     }
     expect(versions.size).toBe(2);
@@ -159,47 +159,51 @@ describe("a Rollout's share", () => {
 
 describe("an agent alone takes a bad version back", () => {
   const once = (share: number) => (nth: number) => (nth % share === 0 ? 500 : 200);
-  test.each<[string, App, (asked: number) => number]>([
-    ["that always fails", { status: () => 503, afterMs: 20 }, (asked) => asked],
-    ["that fails 1 in 20", { status: once(20), afterMs: 20 }, (asked) => Math.ceil(asked / 20)],
-    ["that takes three times as long", { afterMs: 60 }, (asked) => asked],
+  test.each<[string, App, (requests: number) => number]>([
+    ["that always fails", { status: () => 503, afterMs: 20 }, (requests) => requests],
+    [
+      "that fails 1 in 20",
+      { status: once(20), afterMs: 20 },
+      (requests) => Math.ceil(requests / 20),
+    ],
+    ["that takes three times as long", { afterMs: 60 }, (requests) => requests],
   ])("%s, before 100 of 10,000 requests suffered", (_what, app, sufferedOf) => {
     for (const weight of [20, 50]) {
       const shop = new Shop(rollout(), weight, { [OLD]: { afterMs: 20 }, [NEW]: app });
-      shop.askOften(4_000);
-      const asked = shop.asked[NEW] ?? 0;
-      expect(sufferedOf(asked)).toBeLessThan(100);
-      shop.askOften(200);
-      expect(shop.asked[NEW]).toBe(asked);
+      shop.requestMany(4_000);
+      const requests = shop.requests[NEW] ?? 0;
+      expect(sufferedOf(requests)).toBeLessThan(100);
+      shop.requestMany(200);
+      expect(shop.requests[NEW]).toBe(requests);
     }
   });
 
   test("that never answers, before it holds more than a few", () => {
     const shop = new Shop(rollout(), 50, { [NEW]: { afterMs: Number.POSITIVE_INFINITY } });
-    shop.callOften(200);
-    expect(shop.asked).toEqual({ [NEW]: 20, [OLD]: 180 });
+    shop.requestConcurrently(200);
+    expect(shop.requests).toEqual({ [NEW]: 20, [OLD]: 180 });
   });
 
   test("that stops answering after it was good for long, before it holds more than a few", () => {
     const app = { afterMs: 20 };
     const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
-    shop.askOften(3_000);
-    const good = shop.asked[NEW] ?? 0;
+    shop.requestMany(3_000);
+    const good = shop.requests[NEW] ?? 0;
     app.afterMs = Number.POSITIVE_INFINITY;
-    shop.callOften(400);
-    expect((shop.asked[NEW] ?? 0) - good).toBeWithin(20, 40);
+    shop.requestConcurrently(400);
+    expect((shop.requests[NEW] ?? 0) - good).toBeWithin(20, 40);
   });
 
   test("after it was good for long", () => {
     let isBad = false;
     const app = { afterMs: 20, status: () => (isBad ? 500 : 200) };
     const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
-    shop.askOften(7_000);
-    const good = shop.asked[NEW] ?? 0;
+    shop.requestMany(7_000);
+    const good = shop.requests[NEW] ?? 0;
     expect(good).toBeGreaterThan(3_000);
     isBad = true;
-    shop.askOften(1_000);
-    expect((shop.asked[NEW] ?? 0) - good).toBeLessThan(100);
+    shop.requestMany(1_000);
+    expect((shop.requests[NEW] ?? 0) - good).toBeLessThan(100);
   });
 
   const retried = ROUTE(TO_V1).replace(/$/, '      retries: { attempts: 3, retryOn: "5xx" }\n');
@@ -214,18 +218,18 @@ describe("an agent alone takes a bad version back", () => {
     ],
   ])("%s", (_what, app, route, fields) => {
     const shop = new Shop(`${route}${rollout()}`, 50, { [NEW]: app });
-    shop.askOften(1_000, fields);
-    expect(shop.asked[NEW]).toBeWithin(5, 100);
+    shop.requestMany(1_000, fields);
+    expect(shop.requests[NEW]).toBeWithin(5, 100);
   });
 
   test("for good, also when its routes are changed meanwhile", () => {
     const shop = new Shop(rollout(), 50, { [NEW]: { status: () => 500 } });
-    shop.askOften(100);
-    const asked = shop.asked[NEW] ?? 0;
-    expect(asked).toBeWithin(5, 50);
+    shop.requestMany(100);
+    const requests = shop.requests[NEW] ?? 0;
+    expect(requests).toBeWithin(5, 50);
     shop.apply(`${SHOP}${ROUTE(TO_BOTH)}${rollout()}`);
-    shop.askOften(100);
-    expect(shop.asked[NEW]).toBe(asked);
+    shop.requestMany(100);
+    expect(shop.requests[NEW]).toBe(requests);
   });
 
   test.each<[string, App]>([
@@ -233,7 +237,7 @@ describe("an agent alone takes a bad version back", () => {
     ["refuse", { status: (nth) => (nth % 3 === 0 ? 404 : 200) }],
   ])("but not an equal one where both %s", (_what, app) => {
     const shop = new Shop(rollout(), 50, { [OLD]: app, [NEW]: app });
-    shop.askOften(5_000);
-    expect(shop.asked[NEW]).toBeGreaterThan(2_300);
+    shop.requestMany(5_000);
+    expect(shop.requests[NEW]).toBeGreaterThan(2_300);
   });
 });

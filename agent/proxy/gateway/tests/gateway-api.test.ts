@@ -1,7 +1,7 @@
 // The Gateway API at the edge. The names of the tables are those of its conformance tests, whose cases they have.
 import { describe, expect, test } from "bun:test";
 import {
-  expectAnswers,
+  expectResponses,
   gateway,
   HTTP,
   path,
@@ -14,7 +14,7 @@ import {
 
 describe("rules of an HTTPRoute take requests", () => {
   test("HTTPRouteMatching: by prefix or header", () => {
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ ${path("/")} }, { headers: [{ name: version, value: one }] }], ${to("v1")}`,
@@ -35,7 +35,7 @@ describe("rules of an HTTPRoute take requests", () => {
   });
 
   test("HTTPRoutePathMatchOrder: exact paths first, then the longest prefix", () => {
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ ${path("/match")} }], ${to("v3")}`,
@@ -57,7 +57,7 @@ describe("rules of an HTTPRoute take requests", () => {
   });
 
   test("HTTPExactPathMatching: nothing below, and no slash behind", () => {
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ ${path("/one", "Exact")} }], ${to("v1")}`,
@@ -75,7 +75,7 @@ describe("rules of an HTTPRoute take requests", () => {
   });
 
   test("HTTPRouteMethodMatching: a method counts less than a path, and more than a header", () => {
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ method: POST }], ${to("v1")}`,
@@ -96,7 +96,7 @@ describe("rules of an HTTPRoute take requests", () => {
 
   test("HTTPRouteHeaderMatching: more headers first", () => {
     const header = (name: string, value: string) => `{ name: ${name}, value: ${value} }`;
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ headers: [${header("version", "two")}] }], ${to("v2")}`,
@@ -115,7 +115,7 @@ describe("rules of an HTTPRoute take requests", () => {
 
   test("HTTPRouteQueryParamMatching", () => {
     const parameter = (name: string, value: string) => `{ name: ${name}, value: ${value} }`;
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(
           `matches: [{ queryParams: [${parameter("animal", "whale")}] }], ${to("v1")}`,
@@ -134,7 +134,7 @@ describe("rules of an HTTPRoute take requests", () => {
   });
 
   test("a regular expression comes before the rule for all", () => {
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         rules(to("v1"), `matches: [{ ${path("/[0-9]+", "RegularExpression")} }], ${to("v2")}`),
       [
@@ -149,7 +149,7 @@ describe("several HTTPRoutes", () => {
   test("HTTPRouteMatchingAcrossRoutes: their rules are one list", () => {
     const of = (hosts: string, prefix: string, app: string) =>
       `{ ${TO_GATEWAY}, hostnames: [${hosts}], rules: [{ matches: [{ ${path(prefix)} }], ${to(app)} }] }`;
-    expectAnswers(
+    expectResponses(
       gateway(HTTP) +
         route(of("example.com, example.net", "/", "v1"), "name: part1") +
         route(of("example.com", "/v2", "v2"), "name: part2"),
@@ -172,14 +172,14 @@ describe("several HTTPRoutes", () => {
       route(all, "name: c"),
       route(all.replace("{ name: v1", "{ name: v3, namespace: default"), "name: a, namespace: zoo"),
     ].join("");
-    const world = expectAnswers(yaml, [["GET /; host: a", "200 v2"]]);
+    const world = expectResponses(yaml, [["GET /; host: a", "200 v2"]]);
     world.use(
       world.resources.map((one) => {
         const creationTimestamp = one.metadata.name === "c" ? "2026-01-01" : "2026-01-02";
         return { ...one, metadata: { ...one.metadata, creationTimestamp } };
       }),
     );
-    expect(world.answer("GET /; host: a")).toBe("200 v1");
+    expect(world.response("GET /; host: a")).toBe("200 v1");
   });
 });
 
@@ -190,7 +190,7 @@ describe("hosts", () => {
     const hosts = ["very.specific.com", "*.wildcard.io", "*.anotherwildcard.io"];
     const of = (names: string, prefix: string, app: string) =>
       `{ ${TO_GATEWAY}, hostnames: [${names}], rules: [{ matches: [{ ${path(prefix)} }], ${to(app)} }] }`;
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(`[${hosts.map(listener).join()}]`) +
         route(
           of("non.matching.com, '*.nonmatching.io', very.specific.com", "/s1", "v1"),
@@ -228,16 +228,23 @@ describe("hosts", () => {
       `{ name: l${i}, port: 80, protocol: HTTP${host && `, hostname: "${host}"`} }`;
     const of = (i: number) =>
       `{ parentRefs: [{ name: public, sectionName: l${i} }], rules: [{ matches: [{ ${path(`/${i}`)} }], ${to("v1")} }] }`;
-    const asked = ["bar.com", "bar.example.com", "bar.foo.example.com", "abc.foo.example.com"];
-    const rows = asked.flatMap((host, i) =>
+    const requestHosts = [
+      "bar.com",
+      "bar.example.com",
+      "bar.foo.example.com",
+      "abc.foo.example.com",
+    ];
+    const rows = requestHosts.flatMap((host, i) =>
       hosts.map((_, j) => [`GET /${j}; host: ${host}`, i === j ? "200 v1" : "404"] as const),
     );
     const routes = hosts.map((_, i) => route(of(i), `name: r${i}`)).join("");
-    expectAnswers(gateway(`[${hosts.map(listener).join()}]`) + routes, rows);
+    expectResponses(gateway(`[${hosts.map(listener).join()}]`) + routes, rows);
     // The same where the routes name hosts that other listeners have.
     const named = hosts
-      .map((_, i) => route(of(i).replace("{", `{ hostnames: [${asked.join()}],`), `name: r${i}`))
+      .map((_, i) =>
+        route(of(i).replace("{", `{ hostnames: [${requestHosts.join()}],`), `name: r${i}`),
+      )
       .join("");
-    expectAnswers(gateway(`[${hosts.map(listener).join()}]`) + named, rows);
+    expectResponses(gateway(`[${hosts.map(listener).join()}]`) + named, rows);
   });
 });

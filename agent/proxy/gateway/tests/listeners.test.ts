@@ -1,7 +1,7 @@
 // Which listeners of a Gateway take which routes, and what clients get from each. The names are those of the Gateway API's conformance tests.
 import { describe, expect, test } from "bun:test";
 import {
-  expectAnswers,
+  expectResponses,
   gateway,
   HTTP,
   path,
@@ -16,11 +16,11 @@ import { readResources } from "../../../api/read-yaml.ts";
 const at = (parent: string, rest: string, metadata = "name: web"): string =>
   route(`{ parentRefs: [{ ${parent} }], ${rest} }`, metadata);
 const all = (app: string): string => `rules: [{ ${to(app)} }]`;
-const ASKED = "GET /; host: a";
+const REQUEST = "GET /; host: a";
 
 /** The warning, and that no client is served. */
 function expectRefused(yaml: string, warning: string): void {
-  const world = expectAnswers(yaml, [[ASKED, "404"]]);
+  const world = expectResponses(yaml, [[REQUEST, "404"]]);
   expect(warningsOf(world)).toEqual([warning]);
 }
 
@@ -44,7 +44,7 @@ describe("a route that has no listener is told, and its clients get 404", () => 
   });
 
   test("HTTPRouteInvalidCrossNamespaceParentRef, and HTTPRouteCrossNamespace", () => {
-    const far = at(
+    const crossNamespace = at(
       "name: public, namespace: default",
       all("v1"),
       "name: web, namespace: elsewhere",
@@ -61,7 +61,7 @@ spec:
     const from = (namespaces: string) =>
       gateway(HTTP.replace(" }", `, allowedRoutes: { namespaces: ${namespaces} } }`)) +
       grant +
-      far.replace("{ name: v1,", "{ name: v1, namespace: default,");
+      crossNamespace.replace("{ name: v1,", "{ name: v1, namespace: default,");
     const NAME = "kubernetes.io/metadata.name";
     const selector = (rest: string) => `{ from: Selector, selector: ${rest} }`;
     for (const namespaces of [
@@ -69,7 +69,7 @@ spec:
       selector(`{ matchLabels: { ${NAME}: elsewhere } }`),
       selector(`{ matchExpressions: [{ key: ${NAME}, operator: In, values: [elsewhere] }] }`),
     ])
-      expectAnswers(from(namespaces), [[ASKED, "200 v1"]]);
+      expectResponses(from(namespaces), [[REQUEST, "200 v1"]]);
     for (const namespaces of [
       "{ from: Same }",
       "{}",
@@ -91,7 +91,7 @@ spec:
     expectRefused(kinds("{ kind: GRPCRoute }"), warning);
     expectRefused(kinds("{ kind: InvalidRoute }"), warning);
     expectRefused(kinds("{ group: example.org, kind: HTTPRoute }"), warning);
-    expectAnswers(kinds("{ kind: InvalidRoute }, { kind: HTTPRoute }"), [[ASKED, "200 v1"]]);
+    expectResponses(kinds("{ kind: InvalidRoute }, { kind: HTTPRoute }"), [[REQUEST, "200 v1"]]);
   });
 });
 
@@ -102,7 +102,7 @@ describe("listeners share a port, or a route", () => {
       (host, i) => `{ name: l${i + 1}, port: 80, protocol: HTTP, hostname: "${host}" }`,
     );
     const both = "name: public, sectionName: l3 }, { name: public, sectionName: l4";
-    expectAnswers(
+    expectResponses(
       gateway(`[${listeners.join()}]`) +
         at("name: public, sectionName: l1", all("v1"), "name: one") +
         at("name: public, sectionName: l2", all("v2"), "name: two") +
@@ -129,7 +129,7 @@ describe("listeners share a port, or a route", () => {
       at("name: public, port: 80", all("v1"), "name: one") +
       at("name: public, port: 8080", all("v2"), "name: two") +
       at("name: public, port: 8090, sectionName: l4", all("v3"), "name: three");
-    const asked: Readonly<Record<number, Rows>> = {
+    const rowsByPort: Readonly<Record<number, Rows>> = {
       80: [["GET /; host: foo.com", "200 v1"]],
       8080: [
         ["GET /; host: foo.com:8080", "200 v2"],
@@ -140,7 +140,8 @@ describe("listeners share a port, or a route", () => {
         ["GET /; host: bar.com:8090", "404"],
       ],
     };
-    for (const [port, rows] of Object.entries(asked)) expectAnswers(yaml, rows, Number(port));
+    for (const [port, rows] of Object.entries(rowsByPort))
+      expectResponses(yaml, rows, Number(port));
   });
 
   test("HTTPRouteMultipleRoutesAttachmentSameHostnameIntersection: the more exact host first, though the route is newer", () => {
@@ -153,7 +154,7 @@ describe("listeners share a port, or a route", () => {
       ["abc.example.com", "*.example.com", "abc.example.com"],
       ["*.example.com", "*.com", "*.example.com"],
     ] as const)
-      expectAnswers(
+      expectResponses(
         gateway(HTTP.replace(" }", `, hostname: "${listener}" }`)) + older(wide) + newer(exact),
         [["GET /a; host: abc.example.com", "200 v2"]],
       );
@@ -172,15 +173,16 @@ spec:
   services: [{ name: front, ports: [{ port: 80, protocol: HTTP }] }]
 ---
 `;
-  const answer = (value: string, workload = other): string => {
+  const responseFor = (value: string, workload = other): string => {
     const named = `, addresses: [{ type: Hostname, value: ${value} }]`;
     const yaml = workload + gateway(HTTP, named) + at("name: public", all("v1"));
-    return expectAnswers(yaml, []).answer(ASKED, 80);
+    return expectResponses(yaml, []).response(REQUEST, 80);
   };
-  expect(answer("front.istio-system.svc.cluster.local")).toBe("200 v1");
-  expect(answer("front.istio-system")).toBe("200 v1");
-  for (const wrong of ["front", "back.istio-system"]) expect(answer(wrong)).toBe("nobody listens");
-  expect(answer("front.istio-system", "")).toBe("nobody listens");
+  expect(responseFor("front.istio-system.svc.cluster.local")).toBe("200 v1");
+  expect(responseFor("front.istio-system")).toBe("200 v1");
+  for (const wrong of ["front", "back.istio-system"])
+    expect(responseFor(wrong)).toBe("nobody listens");
+  expect(responseFor("front.istio-system", "")).toBe("nobody listens");
 });
 
 describe("HTTPS listeners", () => {
@@ -189,7 +191,7 @@ describe("HTTPS listeners", () => {
     `{ name: ${name}, port: 443, ${SECURE}${host && `, hostname: "${host}"`} }`;
 
   test("HTTPRouteHTTPSListenerDetectMisdirectedRequests: a connection is for the hosts of its listener", () => {
-    const world = expectAnswers(
+    const world = expectResponses(
       gateway(
         `[${listener("https")}, ${listener("second", "second-example.org")}, ${listener("wild", "*.wildcard.org")}, ${listener("fourth", "fourth-example.wildcard.org")}]`,
       ) +
@@ -219,7 +221,7 @@ describe("HTTPS listeners", () => {
     const got = rows.map(([serverName, host]) => [
       serverName,
       host,
-      world.answer(`GET /; host: ${host}`, 443, serverName),
+      world.response(`GET /; host: ${host}`, 443, serverName),
     ]);
     expect(got).toEqual(rows.map((row) => [...row]));
   });
@@ -230,12 +232,16 @@ describe("HTTPS listeners", () => {
     const yaml = (host: string) =>
       gateway(`[${listener("https", "*.example.com")}, ${passed(host)}]`) +
       at("name: public, sectionName: https", all("v1"));
-    const both = expectAnswers(yaml("abc.example.com"), []);
-    expect(both.answer("GET /; host: other.example.com", 443, "other.example.com")).toBe("200 v1");
-    expect(both.answer("GET /; host: abc.example.com", 443, "abc.example.com")).toBe("refused");
+    const both = expectResponses(yaml("abc.example.com"), []);
+    expect(both.response("GET /; host: other.example.com", 443, "other.example.com")).toBe(
+      "200 v1",
+    );
+    expect(both.response("GET /; host: abc.example.com", 443, "abc.example.com")).toBe("refused");
     expect(warningsOf(both)).toEqual([]);
-    const same = expectAnswers(yaml("*.example.com"), []);
-    expect(same.answer("GET /; host: a.example.com", 443, "a.example.com")).toBe("nobody listens");
+    const same = expectResponses(yaml("*.example.com"), []);
+    expect(same.response("GET /; host: a.example.com", 443, "a.example.com")).toBe(
+      "nobody listens",
+    );
     const mean = "clients of port 443 could mean either";
     expect(warningsOf(same)).toEqual([
       "HTTPRoute default/web: spec.parentRefs[0].name means Gateway default/public, none of whose listeners is served",
@@ -247,11 +253,11 @@ describe("HTTPS listeners", () => {
   test("a TCP listener shares its port with no other, and the Gateway's other ports stay", () => {
     const tcp = "{ name: tcp, port: 80, protocol: TCP }";
     const web = "{ name: web, port: 80, protocol: HTTP }, { name: more, port: 81, protocol: HTTP }";
-    const world = expectAnswers(gateway(`[${web}, ${tcp}]`) + at("name: public", all("v1")), []);
-    expect(world.answer(ASKED, 80)).toBe("nobody listens");
-    expect(world.answer(ASKED, 81)).toBe("200 v1");
+    const world = expectResponses(gateway(`[${web}, ${tcp}]`) + at("name: public", all("v1")), []);
+    expect(world.response(REQUEST, 80)).toBe("nobody listens");
+    expect(world.response(REQUEST, 81)).toBe("200 v1");
     const udp = gateway(`[${web}, ${tcp.replace("TCP", "UDP")}]`) + at("name: public", all("v1"));
-    expect(expectAnswers(udp, []).answer(ASKED, 80)).toBe("200 v1");
+    expect(expectResponses(udp, []).response(REQUEST, 80)).toBe("200 v1");
   });
 
   test("GatewaySecretMissingReferenceGrant, -InvalidReferenceGrant, -ReferenceGrantAllInNamespace and -Specific", () => {
@@ -267,14 +273,15 @@ spec:
   to: [{ group: "", ${to} }]
 ---
 `;
-    const answer = (more: string) => expectAnswers(yaml + more, []).answer(ASKED, 443, "a");
-    expect(answer("")).toBe("nobody listens");
-    expect(answer(grant("kind: Secret, name: another"))).toBe("nobody listens");
-    expect(answer(grant("kind: Secret", "kind: HTTPRoute, namespace: default"))).toBe(
+    const responseFor = (more: string) =>
+      expectResponses(yaml + more, []).response(REQUEST, 443, "a");
+    expect(responseFor("")).toBe("nobody listens");
+    expect(responseFor(grant("kind: Secret, name: another"))).toBe("nobody listens");
+    expect(responseFor(grant("kind: Secret", "kind: HTTPRoute, namespace: default"))).toBe(
       "nobody listens",
     );
-    expect(answer(grant("kind: Secret"))).toBe("200 v1");
-    expect(answer(grant("kind: Secret, name: shop"))).toBe("200 v1");
+    expect(responseFor(grant("kind: Secret"))).toBe("200 v1");
+    expect(responseFor(grant("kind: Secret, name: shop"))).toBe("200 v1");
   });
 
   test("GatewayInvalidTLSConfiguration: only Secrets have certificates", () => {
@@ -282,12 +289,12 @@ spec:
       readResources(
         gateway(`[${listener("https").replace("{ name: shop }", ref)}]`),
         "the test",
-      ).problems.map(({ path: place }) => place);
-    const place = "spec.listeners[0].tls.certificateRefs[0]";
+      ).problems.map(({ path: fieldPath }) => fieldPath);
+    const fieldPath = "spec.listeners[0].tls.certificateRefs[0]";
     expect(errors("{ name: shop }")).toEqual([]);
     expect(errors("{ group: wrong.group.company.io, kind: Secret, name: shop }")).toEqual([
-      `${place}.group`,
+      `${fieldPath}.group`,
     ]);
-    expect(errors('{ group: "", kind: WrongKind, name: shop }')).toEqual([`${place}.kind`]);
+    expect(errors('{ group: "", kind: WrongKind, name: shop }')).toEqual([`${fieldPath}.kind`]);
   });
 });

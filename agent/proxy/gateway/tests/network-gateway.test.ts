@@ -1,7 +1,7 @@
 // A gateway between networks, as strangers at its port see it: it passes on what it lists, and nothing else.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import { latin1 } from "../../../../test/support/http/naive-http1.ts";
 import {
   extension,
@@ -33,7 +33,7 @@ spec:
 
 /** What the apps' agent hears of a client that says this, piece by piece. Undefined: the gateway has ended the connection. */
 function passedOn(...pieces: readonly (readonly number[])[]): string | undefined {
-  const world = new EdgeWorld(MESH, ["web", "other"]);
+  const world = new GatewayMesh(MESH, ["web", "other"]);
   const agent = new TextEnd();
   world.mesh.server.network.listen(15_008, (stream) => void agent.attach(stream));
   const client = world.dial(15_443);
@@ -88,7 +88,7 @@ describe("nothing is dialled for", () => {
 });
 
 test("agents that dial a gateway behind a load balancer's header are refused, which is told", () => {
-  const world = new EdgeWorld(MESH);
+  const world = new GatewayMesh(MESH);
   const agent = new TextEnd();
   world.mesh.server.network.listen(15_008, (stream) => void agent.attach(stream));
   const dial = (...before: readonly string[]): boolean => {

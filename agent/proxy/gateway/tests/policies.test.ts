@@ -1,9 +1,9 @@
 // Policies for Gateways of the Gateway API: for the clients of their listeners, and for no others of the port.
 import { expect, test } from "bun:test";
 import { gateway, route, to } from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { answerQuestion } from "../../../policy/explain/query.ts";
+import { explainQuery } from "../../../policy/explain/query.ts";
 import { snapshotDirectory } from "../../../policy/explain/snapshot-directory.ts";
 
 const GROUP = "group: gateway.networking.k8s.io";
@@ -31,42 +31,47 @@ const target = (kind: string, name: string): string =>
   `targetRefs: [{ kind: ${kind}, ${GROUP}, name: ${name} }], `;
 
 const HOSTS = ["shop.example.com", "SHOP.example.com:80", "a.example.com", "example.org"];
-function answers(yaml: string): string[] {
-  const world = new EdgeWorld(GATEWAYS + yaml);
-  const asked = HOSTS.map((host) => world.answer(`GET /; host: ${host}`, 80));
-  return [...asked, world.answer("GET /; host: example.org", 81)];
+function responses(yaml: string): string[] {
+  const world = new GatewayMesh(GATEWAYS + yaml);
+  const results = HOSTS.map((host) => world.response(`GET /; host: ${host}`, 80));
+  return [...results, world.response("GET /; host: example.org", 81)];
 }
 const [OK, NO] = ["200 web", "403"];
 
 test("a policy for a Gateway holds for those who ask for hosts of its listeners", () => {
-  expect(answers("")).toEqual([OK, OK, OK, OK, OK]);
-  expect(answers(policy(target("Gateway", "public"), DENY))).toEqual([NO, NO, OK, OK, NO]);
-  expect(answers(policy(target("Gateway", "below"), DENY))).toEqual([OK, OK, NO, OK, OK]);
-  expect(answers(policy(target("Gateway", "rest"), DENY))).toEqual([OK, OK, OK, NO, OK]);
+  expect(responses("")).toEqual([OK, OK, OK, OK, OK]);
+  expect(responses(policy(target("Gateway", "public"), DENY))).toEqual([NO, NO, OK, OK, NO]);
+  expect(responses(policy(target("Gateway", "below"), DENY))).toEqual([OK, OK, NO, OK, OK]);
+  expect(responses(policy(target("Gateway", "rest"), DENY))).toEqual([OK, OK, OK, NO, OK]);
   const allow = "rules: [{ to: [{ operation: { methods: [POST] } }] }]";
-  expect(answers(policy(target("Gateway", "below"), allow))).toEqual([OK, OK, NO, OK, OK]);
+  expect(responses(policy(target("Gateway", "below"), allow))).toEqual([OK, OK, NO, OK, OK]);
 });
 
 test("a policy for a Gateway of another namespace holds for nobody", () => {
   const other = policy(target("Gateway", "public"), DENY, "istio-system");
-  expect(answers(other)).toEqual([OK, OK, OK, OK, OK]);
+  expect(responses(other)).toEqual([OK, OK, OK, OK, OK]);
 });
 
 test("what an agent does not know of a policy leaves its Gateway guarded, in whatever namespace that is served", () => {
-  const world = new EdgeWorld(GATEWAYS + policy(target("Gateway", "public"), DENY));
-  const answersFor = (kind: string, spec: object): string[] => {
+  const world = new GatewayMesh(GATEWAYS + policy(target("Gateway", "public"), DENY));
+  const responsesFor = (kind: string, spec: object): string[] => {
     const guard = (one: ResourceDocument): ResourceDocument =>
       one.metadata.name === "guard" ? { ...one, kind, spec } : one;
     world.use(world.resources.map(guard));
-    return HOSTS.map((host) => world.answer(`GET /; host: ${host}`, 80));
+    return HOSTS.map((host) => world.response(`GET /; host: ${host}`, 80));
   };
   const group = "gateway.networking.k8s.io";
   const targetRefs = [{ kind: "Gateway", group, name: "public", sectionName: "shop" }];
   const deny = { action: "DENY", rules: [{}], targetRefs };
-  expect(answersFor("AuthorizationPolicy", deny)).toEqual([NO, NO, OK, OK]);
-  expect(answersFor("AuthorizationPolicy", { rules: [{}], targetRefs })).toEqual([NO, NO, OK, OK]);
+  expect(responsesFor("AuthorizationPolicy", deny)).toEqual([NO, NO, OK, OK]);
+  expect(responsesFor("AuthorizationPolicy", { rules: [{}], targetRefs })).toEqual([
+    NO,
+    NO,
+    OK,
+    OK,
+  ]);
   const jwtRules = [{ issuer: "a", mood: "good" }];
-  expect(answersFor("RequestAuthentication", { jwtRules, targetRefs })).toEqual([NO, NO, OK, OK]);
+  expect(responsesFor("RequestAuthentication", { jwtRules, targetRefs })).toEqual([NO, NO, OK, OK]);
 });
 
 /** Of RFC 7517, A.1. */
@@ -77,11 +82,11 @@ test("a RequestAuthentication for a Gateway judges the tokens of its clients alo
   const refused = (targets: string): boolean[] => {
     const rules = `jwtRules: [{ issuer: a, jwks: '{"keys": [${KEY}]}' }]`;
     const yaml = policy(targets, rules).replace("AuthorizationPolicy", "RequestAuthentication");
-    const world = new EdgeWorld(GATEWAYS + yaml);
+    const world = new GatewayMesh(GATEWAYS + yaml);
     return HOSTS.map((host) => {
-      const answer = world.answer(`GET /; host: ${host}; authorization: Bearer none`, 80);
-      if (answer !== "200 web") expect(answer).toBe("401");
-      return answer === "401";
+      const response = world.response(`GET /; host: ${host}; authorization: Bearer none`, 80);
+      if (response !== "200 web") expect(response).toBe("401");
+      return response === "401";
     });
   };
   expect(refused("")).toEqual([true, true, true, true]); // by the app, which is in its namespace
@@ -94,10 +99,10 @@ test("a RequestAuthentication for a Gateway judges the tokens of its clients alo
 
 test("a policy for a GatewayClass holds for all its Gateways, in the root namespace alone", () => {
   const all = target("GatewayClass", "istio");
-  expect(answers(policy(all, DENY, "istio-system"))).toEqual([NO, NO, NO, NO, NO]);
-  expect(answers(policy(all, DENY))).toEqual([OK, OK, OK, OK, OK]);
+  expect(responses(policy(all, DENY, "istio-system"))).toEqual([NO, NO, NO, NO, NO]);
+  expect(responses(policy(all, DENY))).toEqual([OK, OK, OK, OK, OK]);
   const another = policy(target("GatewayClass", "nginx"), DENY, "istio-system");
-  expect(answers(another)).toEqual([OK, OK, OK, OK, OK]);
+  expect(responses(another)).toEqual([OK, OK, OK, OK, OK]);
 });
 
 test("a policy for a Gateway holds for TLS that passes on unread, by the name that clients ask for", () => {
@@ -111,9 +116,9 @@ spec: { parentRefs: [{ name: ${name} }], rules: [{ ${to("web")} }] }
 `;
   const routes = passed("one", "a.example.com") + passed("two", "b.example.com");
   const passes = (yaml: string): boolean[] => {
-    const world = new EdgeWorld(routes + yaml);
+    const world = new GatewayMesh(routes + yaml);
     return ["a.example.com", "b.example.com"].map(
-      (name) => world.ask("GET /", 443, name) !== "refused",
+      (name) => world.rawResponse("GET /", 443, name) !== "refused",
     );
   };
   expect(passes("")).toEqual([true, true]);
@@ -121,12 +126,12 @@ spec: { parentRefs: [{ name: ${name} }], rules: [{ ${to("web")} }] }
 });
 
 test("an explanation names the policy for the hosts that it holds for", () => {
-  const world = new EdgeWorld(GATEWAYS + policy(target("Gateway", "below"), DENY));
+  const world = new GatewayMesh(GATEWAYS + policy(target("Gateway", "below"), DENY));
   const snapshot = world.mesh.client.plane.view?.snapshot;
   if (snapshot === undefined) throw new Error("nothing to explain");
   const verdictOf = (host: string) => {
     const question = { from: "plaintext", to: "edge", port: 80, path: "/", host };
-    const explained = answerQuestion(snapshotDirectory(snapshot), question);
+    const explained = explainQuery(snapshotDirectory(snapshot), question);
     return explained.ok ? explained.value.results[0]?.explanation.verdict : explained.error;
   };
   expect(HOSTS.map(verdictOf)).toEqual(["allowed", "allowed", "denied", "allowed"]);
@@ -137,7 +142,7 @@ test("a policy judges requests by the server name of the TLS that the gateway en
     `{ port: { number: ${port}, name: p${port}, protocol: ${protocol} }, hosts: ['*'], ${tls} }`;
   const byName =
     "action: DENY, rules: [{ when: [{ key: connection.sni, values: ['*.example.com'] }] }]";
-  const world = new EdgeWorld(`
+  const world = new GatewayMesh(`
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: { name: public }
@@ -148,10 +153,10 @@ kind: VirtualService
 metadata: { name: web }
 spec: { hosts: ['*'], gateways: [public], http: [{ route: [{ destination: { host: web } }] }] }
 ---${policy("", byName, "istio-system")}`);
-  const asked = [
-    world.answer("GET /; host: a.example.com", 443, "a.example.com"),
-    world.answer("GET /; host: a.example.com", 443, "a.example.org"),
-    world.answer("GET /; host: a.example.com", 80),
+  const results = [
+    world.response("GET /; host: a.example.com", 443, "a.example.com"),
+    world.response("GET /; host: a.example.com", 443, "a.example.org"),
+    world.response("GET /; host: a.example.com", 80),
   ];
-  expect(asked).toEqual([NO, OK, OK]);
+  expect(results).toEqual([NO, OK, OK]);
 });

@@ -10,7 +10,7 @@ import { paramName } from "../../../policy/jwt/token-locations.ts";
 import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Target } from "../../upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
-import { KeptHead } from "./head-copy.ts";
+import { HeadCopy } from "./head-copy.ts";
 import type { RequestLine } from "./request-line.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
@@ -19,9 +19,9 @@ export class RequestEntry {
   /** Of a sampled request. */
   traceId: string | undefined;
   /** When the head of the upstream's response came. */
-  answeredMs: number | undefined;
-  readonly request: KeptHead;
-  response: KeptHead | undefined;
+  responseStartMs: number | undefined;
+  readonly request: HeadCopy;
+  response: HeadCopy | undefined;
   /** Offsets in `request`, which begins with the method. */
   #methodEnd = 0;
   #targetStart = 0;
@@ -33,7 +33,7 @@ export class RequestEntry {
   #hasMadeId = false;
 
   constructor(headersMax: number) {
-    this.request = new KeptHead(headersMax);
+    this.request = new HeadCopy(headersMax);
   }
 
   begin(head: RequestHead): void {
@@ -44,8 +44,8 @@ export class RequestEntry {
     this.#hostStart = head.hostStart - start;
     this.#hostEnd = head.hostEnd - start;
     this.#hasMadeId = false;
-    this.answeredMs = undefined;
-    this.request.keep(head);
+    this.responseStartMs = undefined;
+    this.request.copyFrom(head);
     this.response?.clear();
   }
 
@@ -56,8 +56,8 @@ export class RequestEntry {
   }
 
   keepResponse(head: ResponseHead): void {
-    this.response ??= new KeptHead(head.dropped.length);
-    this.response.keep(head);
+    this.response ??= new HeadCopy(head.dropped.length);
+    this.response.copyFrom(head);
   }
 
   get method(): string {
@@ -93,8 +93,8 @@ export interface EndedRequest {
   readonly requestBytes: number;
   readonly responseBytes: number;
   readonly grpc: Pick<GrpcCall, "isFailed" | "label">;
-  readonly response: { readonly speaksOld: boolean };
-  readonly tries: {
+  readonly response: { readonly isHttp10: boolean };
+  readonly attempts: {
     readonly transportFailure: string | undefined;
     readonly localEnd?: string | undefined;
     readonly attempts: number;
@@ -112,18 +112,18 @@ export const hideParam = (name: string): void => void HIDDEN.add(paramName(name)
 function withoutTokens(target: string): string {
   const query = target.indexOf("?") + 1;
   if (query === 0) return target;
-  const shown = target
+  const redacted = target
     .slice(query)
     .replace(/(?<=^|[&;])([^&;=]*)=[^&;]*/g, (part, name) =>
       HIDDEN.has(paramName(name)) ? `${name}=-` : part,
     );
-  return target.slice(0, query) + shown;
+  return target.slice(0, query) + redacted;
 }
 
 /** Of HTTP/1, and not of a head that could not be read. */
 function versionOf({ entry, response }: EndedRequest): string | undefined {
   if (entry === undefined) return undefined;
-  return response.speaksOld ? "HTTP/1.0" : "HTTP/1.1";
+  return response.isHttp10 ? "HTTP/1.0" : "HTTP/1.1";
 }
 
 /** What the connection knows and the request does not. */
@@ -142,14 +142,14 @@ export class EndedCall implements LoggedCall {
   readonly durationMs: number;
   readonly #request: EndedRequest;
   readonly #downstream: Stream;
-  readonly #role: { peersOf(downstream: Stream): Peers };
+  readonly #handler: { peersOf(downstream: Stream): Peers };
   readonly #clock: Clock;
   #record: AccessRecord | undefined;
 
   constructor(
     request: EndedRequest,
     downstream: Stream,
-    role: { peersOf(downstream: Stream): Peers },
+    handler: { peersOf(downstream: Stream): Peers },
     traffic: LoggedCall["traffic"],
     durationMs: number,
     clock: Clock,
@@ -158,7 +158,7 @@ export class EndedCall implements LoggedCall {
     this.durationMs = durationMs;
     this.#request = request;
     this.#downstream = downstream;
-    this.#role = role;
+    this.#handler = handler;
     this.#clock = clock;
   }
 
@@ -175,17 +175,19 @@ export class EndedCall implements LoggedCall {
     return this.#request.grpc.label;
   }
   get attempts(): number {
-    return this.#request.tries.attempts;
+    return this.#request.attempts.attempts;
   }
   get responseMs(): number | undefined {
     const { entry, startMs } = this.#request;
-    return entry?.answeredMs === undefined ? undefined : Math.max(0, entry.answeredMs - startMs);
+    return entry?.responseStartMs === undefined
+      ? undefined
+      : Math.max(0, entry.responseStartMs - startMs);
   }
   get record(): AccessRecord {
     this.#record ??= requestRecord(
       this.#request,
       this.#downstream,
-      this.#role.peersOf(this.#downstream),
+      this.#handler.peersOf(this.#downstream),
       {
         durationMs: this.durationMs,
         wallMs: this.#clock.wallMs(),
@@ -214,13 +216,13 @@ function requestRecord(
     start_time: new Date(wallMs - durationMs).toISOString(),
     method: named?.method,
     path: named?.path,
-    protocol: downstream.speaks ?? versionOf(request),
+    protocol: downstream.wireProtocol ?? versionOf(request),
     response_code: request.status,
     grpc_status: request.grpc.label,
     response_flags: request.flags,
     response_code_details: request.details,
     decision_id: request.decision,
-    upstream_transport_failure_reason: request.tries.transportFailure,
+    upstream_transport_failure_reason: request.attempts.transportFailure,
     bytes_received: request.requestBytes,
     bytes_sent: request.responseBytes,
     duration: Math.round(durationMs),
@@ -230,7 +232,7 @@ function requestRecord(
     trace_id: named?.traceId,
     authority: entry?.authority,
     upstream_host: request.target?.endpoint.id,
-    upstream_local_address: request.tries.localEnd,
+    upstream_local_address: request.attempts.localEnd,
     upstream_cluster: plan?.cluster?.view.name,
     downstream_local_address: peers.localAddress,
     downstream_remote_address: peers.downstreamAddress,

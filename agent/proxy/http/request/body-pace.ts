@@ -31,7 +31,7 @@ export class BodyPace {
     this.resume(nowMs);
   }
 
-  came(bytes: number, nowMs: number): void {
+  onBytes(bytes: number, nowMs: number): void {
     this.#waitsForContinue = false;
     const count = this.#count + bytes;
     if (count >= this.#bytesMin || this.dueMs === NEVER) this.resume(nowMs);
@@ -46,7 +46,7 @@ export class BodyPace {
   }
 
   /** The upstream does not keep up. */
-  rest(): void {
+  suspend(): void {
     this.dueMs = NEVER;
   }
 

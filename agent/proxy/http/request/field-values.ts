@@ -62,7 +62,7 @@ function fill(
 }
 
 /** Facts about a request that is sent on. */
-export interface Sent {
+export interface RequestInfo {
   readonly head: RequestHead;
   readonly peers: Peers;
   /** `ADDRESS:PORT` of whom it began with; port 0 where a proxy told the address. */
@@ -77,13 +77,13 @@ export interface Sent {
   readonly cluster: string | undefined;
 }
 
-export function fillPlan(plan: ForwardPlan, sent: Sent): ForwardPlan {
+export function fillPlan(plan: ForwardPlan, info: RequestInfo): ForwardPlan {
   const { formats } = plan;
   if (formats === undefined) return plan;
-  const fields = new EditedFields(sent.head);
-  const resolve: Resolve = (operator, seen) => requestValue(operator, sent, seen);
+  const fields = new EditedFields(info.head);
+  const resolve: Resolve = (operator, seen) => requestValue(operator, info, seen);
   const request = formats.map((edit) => fields.edit(edit, resolve));
-  const responseEdits = plan.responseEdits.map((edit) => fillEarly(edit, sent, fields));
+  const responseEdits = plan.responseEdits.map((edit) => fillEarly(edit, info, fields));
   return {
     ...plan,
     request: fieldPlan(request),
@@ -92,32 +92,32 @@ export function fillPlan(plan: ForwardPlan, sent: Sent): ForwardPlan {
   };
 }
 
-const fillEarly = (edit: HeaderEdit, sent: Sent, fields: EditedFields): HeaderEdit =>
-  edit.isFormat === true ? fill(edit, (one) => requestValue(one, sent, fields), false) : edit;
+const fillEarly = (edit: HeaderEdit, info: RequestInfo, fields: EditedFields): HeaderEdit =>
+  edit.isFormat === true ? fill(edit, (one) => requestValue(one, info, fields), false) : edit;
 
 /** Of an answer that the route gives itself. */
-export function fillAnswer(
+export function fillReply(
   edit: HeaderEdit,
-  sent: () => Sent,
+  info: () => RequestInfo,
   status: number,
 ): readonly HeaderEdit[] {
   if (edit.isFormat !== true) return [edit];
-  const known = sent();
+  const known = info();
   const early = fillEarly(edit, known, new EditedFields(known.head));
-  const answered = { status, flags: "-", details: "direct_response", afterMs: 0, attempts: 0 };
-  return finishEdits([early], { ...answered, upstream: undefined });
+  const response = { status, flags: "-", details: "direct_response", afterMs: 0, attempts: 0 };
+  return finishEdits([early], { ...response, upstream: undefined });
 }
 
 /** Undefined: it belongs to the response. */
 function requestValue(
   { name, argument }: Operator,
-  sent: Sent,
+  info: RequestInfo,
   fields: EditedFields,
 ): string | undefined {
-  const { head, peers, tls } = sent;
+  const { head, peers, tls } = info;
   const { certificate } = tls ?? {};
   const direct = peers.downstreamAddress;
-  const remote = sent.client;
+  const remote = info.client;
   switch (name) {
     case "QUERY_PARAM":
       return paramIn(head.query, argument);
@@ -125,9 +125,9 @@ function requestValue(
     case "REQUEST_HEADER":
       return firstOf(argument, (one) => pseudo(one, head) ?? fields.get(one));
     case "PROTOCOL":
-      return sent.protocol;
+      return info.protocol;
     case "START_TIME":
-      return timeBy(argument, sent.wallMs);
+      return timeBy(argument, info.wallMs);
     case "DOWNSTREAM_REMOTE_ADDRESS":
       return remote;
     case "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT":
@@ -173,11 +173,11 @@ function requestValue(
     case "DOWNSTREAM_TLS_CIPHER":
       return tls?.cipher ?? "";
     case "ROUTE_NAME":
-      return sent.route;
+      return info.route;
     case "HOSTNAME":
-      return sent.host;
+      return info.host;
     case "UPSTREAM_CLUSTER":
-      return sent.cluster ?? "";
+      return info.cluster ?? "";
     default:
       return undefined;
   }
@@ -213,7 +213,7 @@ function pseudo(name: string, head: RequestHead): string | undefined {
 // ---- responses
 
 /** Facts about a response. */
-export interface Answered {
+export interface ResponseInfo {
   readonly status: number;
   /** `-`: nothing went wrong. */
   readonly flags: string;
@@ -227,12 +227,12 @@ export interface Answered {
   readonly upstream: string | undefined;
 }
 
-const answerValue = ({ name }: Operator, answered: Answered): string => {
-  const { status, flags, upstream = "" } = answered;
+const responseValue = ({ name }: Operator, response: ResponseInfo): string => {
+  const { status, flags, upstream = "" } = response;
   if (name === "RESPONSE_CODE") return `${status}`;
-  if (name === "RESPONSE_CODE_DETAILS") return answered.details;
-  if (name === "RESPONSE_DURATION") return `${Math.round(answered.afterMs)}`;
-  if (name === "UPSTREAM_REQUEST_ATTEMPT_COUNT") return `${answered.attempts}`;
+  if (name === "RESPONSE_CODE_DETAILS") return response.details;
+  if (name === "RESPONSE_DURATION") return `${Math.round(response.afterMs)}`;
+  if (name === "UPSTREAM_REQUEST_ATTEMPT_COUNT") return `${response.attempts}`;
   if (name === "RESPONSE_FLAGS") return flags;
   if (name === "UPSTREAM_HOST" || name === "UPSTREAM_REMOTE_ADDRESS") return upstream;
   if (name === "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT") return addressIn(upstream);
@@ -240,12 +240,12 @@ const answerValue = ({ name }: Operator, answered: Answered): string => {
 };
 
 /** The fields that an app's response gets. */
-export function finishPlan(plan: FieldPlan, head: ResponseHead, answered: Answered): FieldPlan {
+export function finishPlan(plan: FieldPlan, head: ResponseHead, response: ResponseInfo): FieldPlan {
   const fields = new EditedFields(head);
   const resolve: Resolve = (operator, seen) =>
     operator.name === "RESP" || operator.name === "RESPONSE_HEADER"
       ? firstOf(operator.argument, (name) => seen.get(name))
-      : answerValue(operator, answered);
+      : responseValue(operator, response);
   const made = fieldPlan((plan.late ?? []).map((edit) => fields.edit(edit, resolve)));
   return { drops: [...made.drops, ...plan.drops], tail: concat([made.tail, plan.tail]) };
 }
@@ -253,8 +253,8 @@ export function finishPlan(plan: FieldPlan, head: ResponseHead, answered: Answer
 /** The same for an answer of the agent's own. */
 export const finishEdits = (
   edits: readonly HeaderEdit[],
-  answered: Answered,
+  response: ResponseInfo,
 ): readonly HeaderEdit[] =>
   edits.map((edit) =>
-    edit.isFormat === true ? fill(edit, (one) => answerValue(one, answered), true) : edit,
+    edit.isFormat === true ? fill(edit, (one) => responseValue(one, response), true) : edit,
   );

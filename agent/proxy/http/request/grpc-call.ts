@@ -13,7 +13,7 @@ import { MessageCounter } from "../../../protocol/grpc-messages.ts";
 import type { BodyReader } from "../../../protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
 import { type WebCall, webCallOf } from "./grpc-web-call.ts";
-import type { LocalAnswer } from "./traffic-plan.ts";
+import type { LocalReply } from "./traffic-plan.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 
@@ -58,19 +58,19 @@ export class GrpcCall {
   }
 
   /** A response begins, perhaps with its trailers only. */
-  answered(head: ResponseHead): void {
+  onResponseHead(head: ResponseHead): void {
     if (this.isGrpc) this.status = statusInHead(head) ?? "";
   }
 
   /** Adds the messages that were passed on and not told yet. */
-  tellMessages(family: RequestFamily): void {
+  reportMessages(family: RequestFamily): void {
     family.messages(this.#requests.takeNew(), this.#responses.takeNew());
   }
 
   /** It ended. */
   ended({ trailers, trailerBytes }: BodyReader): void {
     if (!this.isGrpc || trailerBytes === 0) return;
-    this.web?.hearTrailers(trailers, trailerBytes);
+    this.web?.setTrailers(trailers, trailerBytes);
     this.status = statusInTrailers(trailers, trailerBytes) ?? this.status;
   }
 
@@ -84,19 +84,19 @@ export class GrpcCall {
   }
 
   /** An answer of ours, as a response of trailers only. */
-  said(answer: LocalAnswer): LocalAnswer {
-    const { grpcStatus } = answer;
-    if (!this.isGrpc || (answer.status < 400 && grpcStatus === undefined)) return answer;
-    this.status = grpcStatus === undefined ? grpcStatusOfHttp(answer.status) : `${grpcStatus}`;
+  asGrpc(reply: LocalReply): LocalReply {
+    const { grpcStatus } = reply;
+    if (!this.isGrpc || (reply.status < 400 && grpcStatus === undefined)) return reply;
+    this.status = grpcStatus === undefined ? grpcStatusOfHttp(reply.status) : `${grpcStatus}`;
     const trailers = [
       ["grpc-status", this.status],
-      ["grpc-message", grpcMessage(answer.body.trim())],
+      ["grpc-message", grpcMessage(reply.body.trim())],
     ] as const;
-    const web = this.web?.saidAs(trailers);
+    const web = this.web?.trailersOnlyBody(trailers);
     const type = ["content-type", web?.type ?? "application/grpc"] as const;
-    const said = [type, ...trailers];
-    const others = answer.fields.filter(([name]) => !said.some(([own]) => own === name));
-    const fields = [...(web === undefined ? said : [type]), ...others];
-    return { ...answer, status: 200, body: "", bytes: web?.bytes, fields };
+    const asGrpc = [type, ...trailers];
+    const others = reply.fields.filter(([name]) => !asGrpc.some(([own]) => own === name));
+    const fields = [...(web === undefined ? asGrpc : [type]), ...others];
+    return { ...reply, status: 200, body: "", bytes: web?.bytes, fields };
   }
 }

@@ -2,7 +2,7 @@
 // body. Calls whose answer is trailers only keep them in the head.
 import { bytesOf, concat } from "../../../base/bytes.ts";
 import {
-  TextDecoding,
+  Base64Decoder,
   textOf,
   trailersMessage,
   WEB_TYPES,
@@ -31,8 +31,8 @@ export function webCallOf(head: RequestHead): WebCall | undefined {
 export class WebCall {
   /** The request's body is written anew. */
   readonly isText: boolean;
-  readonly #answers: WebForm;
-  readonly #decoding = new TextDecoding();
+  readonly #responseForm: WebForm;
+  readonly #decoding = new Base64Decoder();
   #isBase64 = true;
   /** Written anew, and not taken yet. */
   #request: Uint8Array[] = [];
@@ -42,20 +42,20 @@ export class WebCall {
   #hasBody = false;
   #trailers: Uint8Array = NOTHING;
 
-  constructor(isText: boolean, answers: WebForm = "binary") {
+  constructor(isText: boolean, responseForm: WebForm = "binary") {
     this.isText = isText;
-    this.#answers = answers;
+    this.#responseForm = responseForm;
   }
 
   /** Is shown the request's content; `messages` the same without base64. */
   watchRequest(messages: ContentWatcher): ContentWatcher {
     if (!this.isText) return messages;
     return {
-      see: (bytes, start, end) => {
+      onContent: (bytes, start, end) => {
         const content = this.#isBase64 ? this.#decoding.read(bytes, start, end) : undefined;
         this.#isBase64 = content !== undefined;
         if (content === undefined) return;
-        messages.see(content, 0, content.length);
+        messages.onContent(content, 0, content.length);
         this.#request.push(...chunkOf(content));
       },
     };
@@ -87,15 +87,15 @@ export class WebCall {
     this.isTranslated = true;
     this.#response = [];
     return {
-      see: (bytes, start, end) => {
-        messages.see(bytes, start, end);
+      onContent: (bytes, start, end) => {
+        messages.onContent(bytes, start, end);
         this.#add(bytes, start, end);
       },
     };
   }
 
   #add(bytes: Uint8Array, start: number, end: number): void {
-    const isText = this.#answers === "text";
+    const isText = this.#responseForm === "text";
     this.#response.push(...chunkOf(isText ? textOf(bytes, start, end) : bytes.slice(start, end)));
   }
 
@@ -105,7 +105,7 @@ export class WebCall {
     this.#hasBody = head.bodyKind !== "none";
     const type = drops.includes("content-type")
       ? ""
-      : `content-type: ${WEB_TYPES[this.#answers]}\r\n`;
+      : `content-type: ${WEB_TYPES[this.#responseForm]}\r\n`;
     const framing = this.#hasBody && !head.isChunked ? CHUNKED : "";
     const own = this.#hasBody ? ["content-type", "trailer", "content-length"] : ["content-type"];
     return { drops: [...drops, ...own], tail: concat([tail, bytesOf(type + framing)]) };
@@ -119,7 +119,7 @@ export class WebCall {
   }
 
   /** As BodyReader keeps them. */
-  hearTrailers(lines: Uint8Array, length: number): void {
+  setTrailers(lines: Uint8Array, length: number): void {
     if (length > 1) this.#trailers = trailersMessage(lines, length);
   }
 
@@ -131,14 +131,14 @@ export class WebCall {
   }
 
   /** The body of an answer that is trailers only. Browsers show a page those of a head only where its CORS policy says so. */
-  saidAs(fields: readonly (readonly [name: string, value: string])[]): {
+  trailersOnlyBody(fields: readonly (readonly [name: string, value: string])[]): {
     readonly type: string;
     readonly bytes: Uint8Array;
   } {
     const lines = bytesOf(fields.map(([name, value]) => `${name}:${value}\r`).join(""));
     const message = trailersMessage(lines, lines.length);
-    const isText = this.#answers === "text";
+    const isText = this.#responseForm === "text";
     const bytes = isText ? textOf(message, 0, message.length) : message;
-    return { type: WEB_TYPES[this.#answers], bytes };
+    return { type: WEB_TYPES[this.#responseForm], bytes };
   }
 }

@@ -6,14 +6,14 @@ import { Head } from "../../../protocol/http1/head.ts";
 /** A larger buffer serves one request only. */
 const BUFFER_BYTES = 2_048;
 
-export class KeptHead extends Head {
+export class HeadCopy extends Head {
   readonly #buffer = new Uint8Array(BUFFER_BYTES);
 
   constructor(headersMax: number) {
     super(headersMax, []);
   }
 
-  keep(head: Head): void {
+  copyFrom(head: Head): void {
     const { start, headEnd, fieldCount, fields, dropped } = head;
     this.bytes = headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer;
     copyBytes(head.bytes, start, headEnd, this.bytes, 0);

@@ -48,7 +48,7 @@ export class HeadSender {
 
   /** Places the request's head, followed by bytes[headEnd..stop) as far as it fits; returns where that ends, or -1 when the head is
    *  too long. [headEnd, limit) may be overwritten; limit 0: it may not. */
-  placeRequest(
+  writeRequest(
     head: RequestHead,
     identityFields: Uint8Array,
     plan: ForwardPlan,
@@ -64,7 +64,7 @@ export class HeadSender {
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
     if (rewrite === undefined && !head.isSimple)
-      return this.#place(head, tail, bytes, headEnd, stop, limit);
+      return this.#write(head, tail, bytes, headEnd, stop, limit);
     const { scratch } = this.#network;
     const end = rewriteInto(
       head,
@@ -76,11 +76,11 @@ export class HeadSender {
       scratch.start,
       this.#limit,
     );
-    return this.#behind(end, bytes, headEnd, stop);
+    return this.#appendBody(end, bytes, headEnd, stop);
   }
 
   /** As placeRequest. */
-  placeResponse(
+  writeResponse(
     head: ResponseHead,
     plan: FieldPlan | undefined,
     isLast: boolean,
@@ -103,13 +103,13 @@ export class HeadSender {
       this.end = stop;
       return stop;
     }
-    return this.#place(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
+    return this.#write(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
   }
 
   /** The head of a 101, without what follows it. */
-  placeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
+  writeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
     this.#tail.reset();
-    return this.#place(head, this.#tail, bytes, headEnd, headEnd, 0);
+    return this.#write(head, this.#tail, bytes, headEnd, headEnd, 0);
   }
 
   #requestTail(head: RequestHead, identityFields: Uint8Array, plan: FieldPlan): FieldTail {
@@ -127,7 +127,7 @@ export class HeadSender {
     return tail;
   }
 
-  #place(
+  #write(
     head: RequestHead | ResponseHead,
     tail: FieldTail,
     bytes: Uint8Array,
@@ -155,11 +155,11 @@ export class HeadSender {
       scratch.start,
       this.#limit,
     );
-    return this.#behind(end, bytes, headEnd, stop);
+    return this.#appendBody(end, bytes, headEnd, stop);
   }
 
   /** The head ends at `end` in the scratch; puts the body's beginning behind it. */
-  #behind(end: number, bytes: Uint8Array, headEnd: number, stop: number): number {
+  #appendBody(end: number, bytes: Uint8Array, headEnd: number, stop: number): number {
     if (end < 0) return -1;
     const { scratch } = this.#network;
     const length = Math.min(stop - headEnd, this.#limit - end);

@@ -45,7 +45,7 @@ export class HeadView implements RequestView {
   }
 
   /** What is known of a request beyond its head. Called for every request, since the view is the same for all. */
-  know(user: EndUser | undefined, added: AddedFields | undefined): void {
+  setUser(user: EndUser | undefined, added: AddedFields | undefined): void {
     this.#user = user;
     this.#added = added;
   }
@@ -57,7 +57,7 @@ export interface RequestFacts extends Omit<RequestView, "header"> {
   readonly fields: readonly HeaderField[];
 }
 
-export interface KeptView extends RequestView {
+export interface StoredView extends RequestView {
   facts(): RequestFacts;
 }
 
@@ -66,7 +66,7 @@ type MaybeField = readonly [name: string, value: string | undefined];
 export function viewOf({
   fields: pairs,
   ...line
-}: Omit<RequestFacts, "fields"> & { readonly fields: readonly MaybeField[] }): KeptView {
+}: Omit<RequestFacts, "fields"> & { readonly fields: readonly MaybeField[] }): StoredView {
   const fields = new Map<string, string>();
   for (const [name, value] of pairs) if (value !== undefined) fields.set(name, value);
   return {
@@ -78,19 +78,19 @@ export function viewOf({
 
 /** The same answers, for as long as somebody keeps them: a request that became a tunnel is asked about again by later policies.
  *  `changed`: the request as outside authorities left it. */
-export function keptView(
+export function storedView(
   view: HeadView,
   changed?: (request: RequestView) => RequestView,
-): KeptView {
+): StoredView {
   const { head, method, path, authority, scheme, user } = view;
   const fields = new Map<string, string | undefined>(view.added?.fields);
   for (let i = 0; i < head.fieldCount; i++) {
     const name = head.name(i).toLowerCase();
     if (!fields.has(name)) fields.set(name, head.joined(name));
   }
-  const kept = viewOf({ method, path, authority, scheme, user, fields: [...fields] });
-  const seen = changed?.(kept);
-  if (seen === undefined) return kept;
+  const stored = viewOf({ method, path, authority, scheme, user, fields: [...fields] });
+  const seen = changed?.(stored);
+  if (seen === undefined) return stored;
   const names = [...fields.keys(), ...(seen.addedNames ?? [])];
   const edited = names.map((name) => [name, seen.header(name)] as const);
   return viewOf({ method, path: seen.path, authority, scheme, user, fields: edited });

@@ -5,9 +5,9 @@ import type { Share } from "../../../resilience/fair-shares.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 /** How long a client may take to send the rest of its request before others get the place. */
-const COMING_MS = 1_000;
+const UPLOAD_GRACE_MS = 1_000;
 
-export class Place {
+export class Permit {
   /** The caller's, until the answer begins. */
   #share: Share | undefined;
   #isTaken = false;
@@ -18,7 +18,7 @@ export class Place {
   take(share: Share, isWhole: boolean, nowMs: number): void {
     this.#share = share;
     this.#claim(share, nowMs);
-    if (!isWhole) this.dueMs = nowMs + COMING_MS;
+    if (!isWhole) this.dueMs = nowMs + UPLOAD_GRACE_MS;
   }
 
   #claim(share: Share, nowMs: number): void {
@@ -28,7 +28,7 @@ export class Place {
   }
 
   /** The whole request has come: from here on the time is the app's. */
-  came(nowMs: number): void {
+  onRequestComplete(nowMs: number): void {
     this.dueMs = NEVER;
     if (this.#share !== undefined) this.#claim(this.#share, nowMs);
   }
@@ -39,12 +39,12 @@ export class Place {
     this.#release(false);
   }
 
-  #release(isAnswered: boolean): void {
-    if (this.#isTaken) this.#share?.release(this.#sinceMs, isAnswered);
+  #release(hasResponse: boolean): void {
+    if (this.#isTaken) this.#share?.release(this.#sinceMs, hasResponse);
     this.#isTaken = false;
   }
 
-  answered(): void {
+  onResponse(): void {
     this.#release(true);
     this.leave();
   }

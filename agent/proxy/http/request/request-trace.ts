@@ -34,5 +34,5 @@ export interface RequestTrace {
 }
 
 export interface TracedRequest extends EndedRequest {
-  readonly tries: EndedRequest["tries"] & { readonly attempts: number };
+  readonly attempts: EndedRequest["attempts"] & { readonly attempts: number };
 }

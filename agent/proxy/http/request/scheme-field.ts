@@ -7,11 +7,11 @@ export { SCHEME_NAME };
 
 /** The next hop is an agent, or is asked in HTTP/2, which has a place for a scheme. */
 export function takesScheme({ pinned, cluster }: Pick<ForwardPlan, "pinned" | "cluster">): boolean {
-  if (pinned !== undefined) return hasPlace(pinned);
+  if (pinned !== undefined) return acceptsScheme(pinned);
   const targets = cluster?.view.targets ?? [];
-  for (let i = 0; i < targets.length; i++) if (hasPlace(targets[i] as Target)) return true;
+  for (let i = 0; i < targets.length; i++) if (acceptsScheme(targets[i] as Target)) return true;
   return false;
 }
 
-const hasPlace = ({ dialHttp: to }: Target): boolean =>
-  to.is !== "plain" || to.speaks !== undefined;
+const acceptsScheme = ({ dialHttp: to }: Target): boolean =>
+  to.is !== "plain" || to.wireProtocol !== undefined;

@@ -30,7 +30,7 @@ export interface FieldPlan {
 }
 
 /** Answered here, without an upstream. */
-export interface LocalAnswer {
+export interface LocalReply {
   readonly is: "answer";
   readonly status: number;
   readonly flag: string;
@@ -77,10 +77,10 @@ export interface ForwardPlan {
   /** Address of the client, as trusted proxies say. Of a plan for one request. Absent: where its connection comes from. */
   readonly source?: string | undefined;
   /** What else gets this request's bytes. Of a plan for one request. */
-  readonly copies?: readonly CopiedTo[] | undefined;
+  readonly copies?: readonly MirrorSink[] | undefined;
 }
 
-export interface CopiedTo {
+export interface MirrorSink {
   /** Bytes of the request, as they are sent: its whole head first. */
   add(bytes: Uint8Array, start: number, end: number): void;
   /** No more will come, and the request is not whole. */
@@ -159,7 +159,7 @@ export function withResponseEdit(plan: ForwardPlan, edit: HeaderEdit): ForwardPl
   return { ...plan, response: fieldPlan(responseEdits), responseEdits };
 }
 
-export const answerOf = (failure: Failure, fields: readonly HeaderField[] = []): LocalAnswer => ({
+export const localReply = (failure: Failure, fields: readonly HeaderField[] = []): LocalReply => ({
   is: "answer",
   status: failure.status,
   flag: failure.flag,
@@ -201,7 +201,7 @@ function editsOf(
 }
 
 export function fieldPlan(given: readonly HeaderEdit[]): FieldPlan {
-  const edits = given.map(withoutClients);
+  const edits = given.map(withoutClientCert);
   if (edits.every(isEmpty)) return NO_FIELDS;
   if (edits.some(({ isFormat }) => isFormat === true)) return { ...NO_FIELDS, late: edits };
   const text = fieldsOf(edits)
@@ -211,7 +211,7 @@ export function fieldPlan(given: readonly HeaderEdit[]): FieldPlan {
 }
 
 /** Apps believe that field, so agents alone write it; a route may take it out. */
-function withoutClients(edit: HeaderEdit): HeaderEdit {
+function withoutClientCert(edit: HeaderEdit): HeaderEdit {
   const isOthers = ([name]: HeaderField) => name.toLowerCase() !== "x-forwarded-client-cert";
   return { ...edit, set: edit.set.filter(isOthers), add: edit.add.filter(isOthers) };
 }

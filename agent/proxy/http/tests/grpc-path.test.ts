@@ -98,12 +98,12 @@ describe("the status of a call", () => {
     });
     denied.client.headers(1, CALL);
     settle(denied.mesh);
-    const [answer] = denied.client.take();
-    expect(answer).toStartWith(
+    const [response] = denied.client.take();
+    expect(response).toStartWith(
       "HEADERS 1 :status=200 content-type=application/grpc grpc-status=7 grpc-message=RBAC",
     );
-    expect(answer).toEndWith(" END");
-    expect(answer).toContain("x-ironmesh-decision=");
+    expect(response).toEndWith(" END");
+    expect(response).toContain("x-ironmesh-decision=");
     expect(counted(denied, { response_code: "200", grpc_response_status: "7" })).toEqual([1, 1]);
   });
 
@@ -157,15 +157,15 @@ describe("the deadline of a call", () => {
 
 test("a call whose status says so before any message is tried again, a bounded number of times", () => {
   const call = begun();
-  const answer = (id: number, status: string) => {
+  const response = (id: number, status: string) => {
     call.apps[0]?.headers(id, [...GRPC_HEAD, ["grpc-status", status]]);
     settle(call.mesh, 300);
   };
-  answer(1, "14");
+  response(1, "14");
   expect(call.client.take()).toEqual([]);
   const heads = call.apps.flatMap((app) => app.take()).filter((line) => line.startsWith("HEADERS"));
   expect(heads).toHaveLength(2);
-  answer(3, "0");
+  response(3, "0");
   expect(call.client.take()[0]).toContain("grpc-status=0");
 });
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import { settle } from "../../../../test/support/http/http-conversation.ts";
 import { Http2End, POST_FIELDS } from "../../../../test/support/http/http2-end.ts";
 import {
@@ -63,7 +63,8 @@ const text = (body: string, accept = "application/grpc-web-text") =>
     `content-type: application/grpc-web-text\r\naccept: ${accept}\r\ncontent-length: ${body.length}\r\n`,
   );
 
-const heard = ({ app }: Call) => app.take().filter((line) => /^(HEADERS|DATA|RST)/.test(line));
+const receivedByApp = ({ app }: Call) =>
+  app.take().filter((line) => /^(HEADERS|DATA|RST)/.test(line));
 /** Of a chunked answer. */
 function bodyOf({ client }: Call): string {
   let rest = client.text.slice(client.text.indexOf("\r\n\r\n") + 4);
@@ -81,7 +82,7 @@ function bodyOf({ client }: Call): string {
 const TRAILERS = "grpc-status:0\r\ngrpc-message:fine\r\n";
 const LAST = `\x80\0\0\0${String.fromCharCode(TRAILERS.length)}${TRAILERS}`;
 
-function answer({ app, mesh }: Call): void {
+function response({ app, mesh }: Call): void {
   app.headers(1, GRPC, false);
   app.data(1, "\0\0\0\0\x01x");
   settle(mesh, 20);
@@ -96,11 +97,11 @@ describe("gRPC-Web to a port that is declared so", () => {
   for (const atCaller of [false, true])
     test(`reaches the app as gRPC, and the trailers come in the body (${atCaller ? "by both agents" : "by the app's agent"})`, () => {
       const call = binary({ atCaller });
-      const [head = "", data = ""] = heard(call);
+      const [head = "", data = ""] = receivedByApp(call);
       expect(head).toContain(" content-type=application/grpc ");
       expect(head).toContain(" te=trailers");
       expect(data).toBe(`DATA 1 ${MESSAGE} END`);
-      answer(call);
+      response(call);
       expect(call.client.text).toStartWith("HTTP/1.1 200 ");
       expect(call.client.text).toContain("content-type: application/grpc-web+proto\r\n");
       expect(bodyOf(call)).toBe(`\0\0\0\0\x01x${LAST}`);
@@ -110,26 +111,26 @@ describe("gRPC-Web to a port that is declared so", () => {
 
   test("reaches the app as it came where the port is declared GRPC", () => {
     const call = binary({ translates: false });
-    expect(heard(call)[0]).toContain(" content-type=application/grpc-web+proto ");
-    answer(call);
+    expect(receivedByApp(call)[0]).toContain(" content-type=application/grpc-web+proto ");
+    response(call);
     expect(call.client.text).toContain("content-type: application/grpc\r\n");
     expect(bodyOf(call)).not.toContain("grpc-status");
   });
 
   test("is read and answered in base64 where the client asks for that", () => {
     const call = text(btoa(MESSAGE));
-    const [head = "", ...data] = heard(call);
+    const [head = "", ...data] = receivedByApp(call);
     expect(head).toContain(" content-type=application/grpc ");
     expect(head).not.toContain("content-length");
     expect(data.join("")).toContain(MESSAGE);
     expect(data.at(-1)).toEndWith("END");
-    answer(call);
+    response(call);
     expect(call.client.text).toContain("content-type: application/grpc-web-text+proto\r\n");
     expect(bodyOf(call)).toBe(btoa("\0\0\0\0\x01x") + btoa(LAST));
     const counted = { request_protocol: "grpc" };
     expect(call.mesh.server.count("istio_request_messages_total", counted)).toBe(1);
     const other = text(btoa(MESSAGE), "application/grpc-web");
-    answer(other);
+    response(other);
     expect(bodyOf(other)).toBe(`\0\0\0\0\x01x${LAST}`);
   });
 
@@ -138,7 +139,7 @@ describe("gRPC-Web to a port that is declared so", () => {
       const call = text(body);
       expect(call.client.text).toStartWith("HTTP/1.1 200 ");
       expect(atob(call.client.text.split("\r\n\r\n")[1] ?? "")).toContain("grpc-status:13\r\n");
-      expect(heard(call).filter((line) => line.endsWith("END"))).toEqual([]);
+      expect(receivedByApp(call).filter((line) => line.endsWith("END"))).toEqual([]);
     }
   });
 
@@ -170,9 +171,9 @@ describe("gRPC-Web to a port that is declared so", () => {
     call.mesh.server.network.unlisten(8080);
     const down = new TextEnd();
     down.attach(call.mesh.client.dialOut(TO, down));
-    const nobody = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
+    const denyAll = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
     const ports = serverWorkload().ports.map((port) => ({ ...port, takesGrpcWeb: true as const }));
-    call.mesh.swapServer({ workloads: [serverWorkload({ ports, authorization: nobody })] });
+    call.mesh.swapServer({ workloads: [serverWorkload({ ports, authorization: denyAll })] });
     down.send(
       "POST /a HTTP/1.1\r\nhost: server\r\ncontent-type: application/grpc-web\r\ncontent-length: 0\r\n\r\n",
     );
@@ -206,8 +207,8 @@ test("a client that speaks HTTP/2 gets the trailers in the body, too", () => {
     ["grpc-message", "fine"],
   ]);
   settle(call.mesh);
-  const [answer, ...rest] = client.take().filter((line) => /^(HEADERS|DATA)/.test(line));
-  expect(answer).toContain(" content-type=application/grpc-web+proto");
+  const [response, ...rest] = client.take().filter((line) => /^(HEADERS|DATA)/.test(line));
+  expect(response).toContain(" content-type=application/grpc-web+proto");
   expect(rest.map((line) => line.replace(/^DATA 1 | END$|^DATA 1$/g, "")).join("")).toBe(
     `\0\0\0\0\x01x${LAST}`,
   );
@@ -215,8 +216,8 @@ test("a client that speaks HTTP/2 gets the trailers in the body, too", () => {
 
 test("what a client still sends after its answer is not kept, though it does not take that answer", () => {
   const mesh = new MeshFixture();
-  const nobody = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
-  mesh.swapServer(serverWith({ takesGrpcWeb: true }, { authorization: nobody }));
+  const denyAll = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
+  mesh.swapServer(serverWith({ takesGrpcWeb: true }, { authorization: denyAll }));
   const client = new Http2End("client");
   client.setting(SETTING.initialWindowSize, 0);
   const to = { address: "10.0.0.2", port: 8080 };
@@ -241,7 +242,7 @@ test("what a client still sends after its answer is not kept, though it does not
 
 test("a gateway translates it where a server of its port is GRPC-WEB", () => {
   const typeWith = (protocol: string): string | undefined => {
-    const world = new EdgeWorld(`
+    const world = new GatewayMesh(`
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: { name: public }
@@ -252,7 +253,9 @@ kind: VirtualService
 metadata: { name: web }
 spec: { hosts: ["*"], gateways: [public], http: [{ route: [{ destination: { host: web } }] }] }
 `);
-    world.ask("POST /a.B/C; host: a; content-type: application/grpc-web; content-length: 0");
+    world.rawResponse(
+      "POST /a.B/C; host: a; content-type: application/grpc-web; content-length: 0",
+    );
     return /content-type: (\S+)/.exec(world.reached[0]?.text ?? "")?.[1];
   };
   expect(typeWith("GRPC-WEB")).toBe("application/grpc");

@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
-  ask,
   dial,
   GET,
   ok,
+  responding,
+  sendRequest,
   settle,
   status,
   withRoute,
@@ -25,13 +25,13 @@ describe("what goes wrong upstream", () => {
   test("no route is 404 NR, no cluster 503 NC, no endpoint 503 UH", () => {
     const uri = { is: "prefix", value: "/b" } as const;
     const none = withRoute({ ...forwardRoute(), matches: [{ uri }] });
-    expect(ask(none)).toStartWith("HTTP/1.1 404 ");
+    expect(sendRequest(none)).toStartWith("HTTP/1.1 404 ");
     expect(none.client.count("istio_requests_total", { response_flags: "NR" })).toBe(1);
     const destinations = [{ cluster: undefined, weight: 1, headers: NO_HEADERS }];
-    expect(ask(withRoute(forwardRoute({ destinations })))).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(withRoute(forwardRoute({ destinations })))).toStartWith("HTTP/1.1 503 ");
     const empty = new MeshFixture();
     empty.swapClient({ clusters: [cluster({ endpoints: [] })] });
-    expect(ask(empty)).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(empty)).toStartWith("HTTP/1.1 503 ");
     expect(empty.client.count("istio_requests_total", { response_flags: "UH" })).toBe(1);
   });
 
@@ -39,19 +39,19 @@ describe("what goes wrong upstream", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     mesh.swapClient({
       clusters: [cluster({ endpoints: [0, 1] })],
       endpoints: [endpoint(0), endpoint(1, { address: "10.0.0.9", id: "10.0.0.9:8080" })],
     });
-    for (let i = 0; i < 6; i++) expect(ask(mesh, GET, 1000)).toBe(ok());
+    for (let i = 0; i < 6; i++) expect(sendRequest(mesh, GET, 1000)).toBe(ok());
   });
 
   test("with nobody to connect to it is 503 UF after the retries are spent", () => {
     const mesh = new MeshFixture();
     mesh.server.network.unlisten(15008);
-    expect(ask(mesh, GET, 2000)).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(mesh, GET, 2000)).toStartWith("HTTP/1.1 503 ");
     expect(mesh.client.count("istio_requests_total", { response_flags: "UF,URX" })).toBe(1);
   });
 
@@ -69,7 +69,7 @@ describe("what goes wrong upstream", () => {
 
   test("an app that is down is 503 from its own agent", () => {
     const mesh = new MeshFixture();
-    expect(ask(mesh)).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(mesh)).toStartWith("HTTP/1.1 503 ");
     expect(mesh.server.count("istio_requests_total", { response_flags: "UF" })).toBe(1);
   });
 
@@ -95,7 +95,7 @@ describe("what goes wrong upstream", () => {
     };
     const mesh = withRoute(forwardRoute({ retry }));
     app(mesh, (_end, nth) => (nth === 2 ? ok("third time") : undefined));
-    expect(ask(mesh, GET, 1000)).toContain("third time");
+    expect(sendRequest(mesh, GET, 1000)).toContain("third time");
   });
 
   test("a 503 is tried again when the policy says so, and the body goes out again whole", () => {
@@ -107,16 +107,20 @@ describe("what goes wrong upstream", () => {
       backoffBaseMs: 25,
     };
     const mesh = withRoute(forwardRoute({ retry }));
-    let answered = 0;
+    let responses = 0;
     const bodies: string[] = [];
     app(mesh, (end) => {
       const at = end.text.indexOf("\r\n\r\n");
       if (at < 0 || end.text.length < at + 7) return undefined;
       bodies.push(end.text.slice(at + 4));
       end.text = "";
-      return answered++ < 2 ? status(503) : ok();
+      return responses++ < 2 ? status(503) : ok();
     });
-    const text = ask(mesh, "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc", 1000);
+    const text = sendRequest(
+      mesh,
+      "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc",
+      1000,
+    );
     expect(text).toBe(ok());
     expect(bodies).toEqual(["abc", "abc", "abc"]);
   });
@@ -147,7 +151,7 @@ describe("what goes wrong upstream", () => {
     const slow = dial(mesh);
     slow.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 300\r\n\r\nabc");
     settle(mesh, 20);
-    expect(ask(mesh)).toBe(ok());
+    expect(sendRequest(mesh)).toBe(ok());
     expect(seen[0]).not.toContain("GET ");
   });
 
@@ -213,7 +217,7 @@ describe("what goes wrong upstream", () => {
     network.dial = (target, handler) => {
       const stream = dialPlainly(target, handler);
       const isCarrierGone = (): boolean => !isStreamOnly && !stream.isOpen;
-      return Object.defineProperty(stream, "isCarrierGone", { get: isCarrierGone });
+      return Object.defineProperty(stream, "isSessionGone", { get: isCarrierGone });
     };
     mesh.server.network.listenMesh(15008, {
       identityOf: () => SERVER_ID,
@@ -234,10 +238,10 @@ describe("what goes wrong upstream", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok("fresh")),
+      responding(() => ok("fresh")),
     );
     const seen = endingAgent(mesh);
-    expect(ask(mesh)).toBe(ok("fresh"));
+    expect(sendRequest(mesh)).toBe(ok("fresh"));
     expect(seen.requests).toBe(1);
   });
 
@@ -245,10 +249,10 @@ describe("what goes wrong upstream", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok("fresh")),
+      responding(() => ok("fresh")),
     );
     const seen = endingAgent(mesh, true);
-    expect(ask(mesh)).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(mesh)).toStartWith("HTTP/1.1 503 ");
     expect(seen.requests).toBe(1);
   });
 
@@ -256,7 +260,7 @@ describe("what goes wrong upstream", () => {
     const mesh = new MeshFixture({ sharesConnections: true });
     app(
       mesh,
-      answering(() => ok("told")),
+      responding(() => ok("told")),
     );
     const client = dial(mesh);
     client.send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
@@ -275,11 +279,11 @@ describe("what goes wrong upstream", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     endingAgent(mesh);
     const post = "POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n";
-    expect(ask(mesh, post)).toStartWith("HTTP/1.1 503 ");
+    expect(sendRequest(mesh, post)).toStartWith("HTTP/1.1 503 ");
     expect(mesh.client.count("istio_requests_total", { response_flags: "UC" })).toBe(1);
   });
 
@@ -300,7 +304,7 @@ describe("what goes wrong upstream", () => {
   test("an answer that is not HTTP is 502 UPE", () => {
     const mesh = new MeshFixture();
     app(mesh, () => "220 smtp ready\r\n\r\n");
-    expect(ask(mesh)).toStartWith("HTTP/1.1 502 ");
+    expect(sendRequest(mesh)).toStartWith("HTTP/1.1 502 ");
     expect(mesh.server.count("istio_requests_total", { response_flags: "UPE" })).toBe(1);
   });
 });

@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
-  ask,
   dial,
   GET,
   ok,
+  responding,
+  sendRequest,
   settle,
   status,
 } from "../../../../test/support/http/http-conversation.ts";
@@ -16,7 +16,7 @@ describe("one request through two agents", () => {
   test("passes, and the app learns who called, and sees its address", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (end.text.endsWith("\r\n\r\n") ? ok() : undefined));
-    expect(ask(mesh)).toBe(ok());
+    expect(sendRequest(mesh)).toBe(ok());
     const seen = apps[0]?.text ?? "";
     expect(seen).toStartWith("GET /a?b=c HTTP/1.1\r\nhost: server\r\n");
     expect(seen).toContain(
@@ -27,29 +27,29 @@ describe("one request through two agents", () => {
   });
 
   test("x-forwarded-for names the caller, unless a proxy has named its client there", () => {
-    const heardWith = (request?: string): readonly string[] | null => {
+    const forwardedFor = (request?: string): readonly string[] | null => {
       const mesh = new MeshFixture();
       const apps = app(mesh, () => undefined);
-      ask(mesh, request);
+      sendRequest(mesh, request);
       return apps[0]?.text.match(/x-forwarded-for: [^\r]*/g) ?? null;
     };
-    expect(heardWith()).toEqual(["x-forwarded-for: 10.0.0.1"]);
+    expect(forwardedFor()).toEqual(["x-forwarded-for: 10.0.0.1"]);
     const proxied = "GET / HTTP/1.1\r\nhost: a\r\nx-forwarded-for: 192.0.2.7\r\n\r\n";
-    expect(heardWith(proxied)).toEqual(["x-forwarded-for: 192.0.2.7"]);
+    expect(forwardedFor(proxied)).toEqual(["x-forwarded-for: 192.0.2.7"]);
   });
 
   test("identity fields that a client made up are left out", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const all: string[] = [];
     mesh.server.network.listen(8080, (stream) => {
       const end = new TextEnd().attach(stream);
       end.onText = () => all.push(end.text);
     });
-    ask(
+    sendRequest(
       mesh,
       "GET / HTTP/1.1\r\nhost: a\r\nX-Forwarded-Client-Cert: By=x;URI=spiffe://evil\r\n\r\n",
     );
@@ -62,7 +62,7 @@ describe("one request through two agents", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const trace = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n";
-    ask(mesh, `GET / HTTP/1.1\r\nhost: a\r\nx-request-id: mine\r\n${trace}\r\n`);
+    sendRequest(mesh, `GET / HTTP/1.1\r\nhost: a\r\nx-request-id: mine\r\n${trace}\r\n`);
     expect(apps[0]?.text.match(/x-request-id/g)).toHaveLength(1);
     expect(apps[0]?.text).toContain(trace);
   });
@@ -74,7 +74,7 @@ describe("one request through two agents", () => {
     const traceOf = (fields: string): string => {
       const mesh = new MeshFixture();
       const apps = app(mesh, () => undefined);
-      ask(mesh, `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`);
+      sendRequest(mesh, `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`);
       return (apps[0]?.text.match(/trace.*\r\n/g) ?? []).join("");
     };
     expect(traceOf("")).toBe("");
@@ -87,9 +87,9 @@ describe("one request through two agents", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
-    ask(mesh);
+    sendRequest(mesh);
     const labels = { source_workload: "client", response_code: "200", response_flags: "-" };
     expect(mesh.client.count("istio_requests_total", { reporter: "source", ...labels })).toBe(1);
     expect(
@@ -111,9 +111,9 @@ describe("one request through two agents", () => {
       const mesh = new MeshFixture({ accessLog });
       app(
         mesh,
-        answering(() => ok()),
+        responding(() => ok()),
       );
-      ask(mesh);
+      sendRequest(mesh);
       expect(mesh.client.records()).toHaveLength(expected);
     }
   });
@@ -124,7 +124,7 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering((n) => ok(`answer ${n}`)),
+      responding((n) => ok(`answer ${n}`)),
     );
     const client = dial(mesh);
     for (let i = 0; i < 5; i++) {
@@ -140,9 +140,9 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering((n) => ok(`answer ${n}`)),
+      responding((n) => ok(`answer ${n}`)),
     );
-    expect(ask(mesh, GET.repeat(20), 2000)).toBe(
+    expect(sendRequest(mesh, GET.repeat(20), 2000)).toBe(
       Array.from({ length: 20 }, (_, n) => ok(`answer ${n}`)).join(""),
     );
   });
@@ -151,7 +151,7 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     for (const byte of GET) {
@@ -182,7 +182,7 @@ describe("HTTP/1.1 on one connection", () => {
 
   test("HEAD, 204 and 304 have no body, and the next answer begins right after them", () => {
     const mesh = new MeshFixture();
-    const answers = [
+    const responses = [
       "HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n",
       "HTTP/1.1 204 No Content\r\n\r\n",
       "HTTP/1.1 304 Not Modified\r\ncontent-length: 99\r\n\r\n",
@@ -190,9 +190,11 @@ describe("HTTP/1.1 on one connection", () => {
     ];
     app(
       mesh,
-      answering((n) => answers[n] ?? ""),
+      responding((n) => responses[n] ?? ""),
     );
-    expect(ask(mesh, GET.replace("GET", "HEAD") + GET.repeat(3), 1000)).toBe(answers.join(""));
+    expect(sendRequest(mesh, GET.replace("GET", "HEAD") + GET.repeat(3), 1000)).toBe(
+      responses.join(""),
+    );
   });
 
   test("100-continue goes to the client, then its body to the app, then the answer back", () => {
@@ -224,7 +226,7 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send(GET);
@@ -261,7 +263,7 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
@@ -305,10 +307,10 @@ describe("HTTP/1.1 on one connection", () => {
     const mesh = new MeshFixture({ accessLog: "on" });
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     for (const request of [GET.replace("HTTP/1.1", "HTTP/1.0"), GET, "GET / HTTP/1.1\r\n\r\n"])
-      ask(mesh, request);
+      sendRequest(mesh, request);
     expect(mesh.client.records().map(({ protocol }) => protocol)).toEqual([
       "HTTP/1.0",
       "HTTP/1.1",
@@ -348,7 +350,7 @@ describe("what a client does wrong", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\ncontent-length: 4\r\n\r\nabc");
@@ -371,7 +373,7 @@ describe("what a client does wrong", () => {
     const mesh = new MeshFixture({ config: { idleTimeoutMs: 5000 } });
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const client = dial(mesh);
     client.send(GET);

@@ -18,7 +18,7 @@ import {
   AT_ONCE_MS,
   FAULTS,
   fits,
-  isTold,
+  isReported,
   QUICK,
   Steps,
 } from "../../../../test/support/network/faults.ts";
@@ -57,13 +57,13 @@ function run<H extends AnyHop>(
     steps.watch(mesh.fabric, (step) => steps.reach(step));
   };
   const sum = (all: readonly (() => number)[]): number => all.reduce((n, one) => n + one(), 0);
-  let asked = 0;
-  const answer = scenario.answer ?? served;
+  let requests = 0;
+  const respond = scenario.respond ?? served;
   const app = (): Http2End =>
-    new App((end, id) => answer(end, id, asked++), scenario.offersTunnels === true);
+    new App((end, id) => respond(end, id, requests++), scenario.offersTunnels === true);
   const hop = make({ config: DEADLINES, ...scenario.options, prepare }, app);
-  for (const say of scenario.says) {
-    say(hop);
+  for (const action of scenario.steps) {
+    action(hop);
     hop.pass(50);
   }
   hop.pass(AT_ONCE_MS);
@@ -111,11 +111,11 @@ function checkAll<H extends AnyHop>(
   scenario: Scenario<H>,
   make: (options: HopOptions, app: () => Http2End) => H,
 ): void {
-  const well = run(scenario, make, -1, undefined);
-  expect(well.steps.places.length).toBeGreaterThan(5);
-  const wanted = outcome(well.hop);
+  const baseline = run(scenario, make, -1, undefined);
+  expect(baseline.steps.points.length).toBeGreaterThan(5);
+  const wanted = outcome(baseline.hop);
   expect(JSON.stringify(wanted)).toContain(scenario.ends ?? "2ok END");
-  well.steps.places.forEach((step, at) => {
+  baseline.steps.points.forEach((step, at) => {
     for (const fault of FAULTS) {
       if (!fits(fault, step)) continue;
       const failed = run(scenario, make, at, fault);
@@ -127,7 +127,7 @@ function checkAll<H extends AnyHop>(
         lent: 0,
       });
       // What the kernel tells of is not left to a deadline.
-      const underWay = isTold(fault) ? 0 : failed.underWay;
+      const underWay = isReported(fault) ? 0 : failed.underWay;
       expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
       // A short write or a full socket is no failure.
       const got = outcome(hop);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { answering, app, ok, settle } from "../../../../test/support/http/http-conversation.ts";
+import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
 import {
   blockOf,
   GET_FIELDS,
@@ -28,7 +28,7 @@ function dial(mesh: MeshFixture): Http2End {
 }
 
 /** What a GET on stream 1 is answered. */
-function asked(mesh: MeshFixture): string[] {
+function getFrames(mesh: MeshFixture): string[] {
   const client = dial(mesh);
   client.headers(1, GET_FIELDS);
   settle(mesh);
@@ -36,11 +36,11 @@ function asked(mesh: MeshFixture): string[] {
 }
 
 /** A mesh whose app answers every head with the same. */
-function answered(text = ok(), options: FixtureOptions = {}): MeshFixture {
+function meshResponding(text = ok(), options: FixtureOptions = {}): MeshFixture {
   const mesh = new MeshFixture(options);
   app(
     mesh,
-    answering(() => text),
+    responding(() => text),
   );
   return mesh;
 }
@@ -68,8 +68,8 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
   });
 
   test("is HTTP/2 in the access log of its agent", () => {
-    const mesh = answered(ok(), { accessLog: "on" });
-    asked(mesh);
+    const mesh = meshResponding(ok(), { accessLog: "on" });
+    getFrames(mesh);
     expect(mesh.client.records().map((record) => record["protocol"])).toEqual(["HTTP/2"]);
     // Between agents it is HTTP/1.1 in streams.
     expect(mesh.server.records().map((record) => record["protocol"])).toEqual(["HTTP/1.1"]);
@@ -95,7 +95,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
   });
 
   test("tells the loop of each head, also of those that one event brings", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     const before = mesh.client.arrivals.messages;
     for (const id of [1, 3, 5]) client.headers(id, GET_FIELDS);
@@ -148,7 +148,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     const head = "HTTP/1.1 103 Early Hints\r\nlink: a\r\n\r\nHTTP/1.1 200 OK\r\n";
     const body =
       "transfer-encoding: chunked\r\nConnection: x-hop\r\nX-Hop: 1\r\nX-Kept: 2\r\n\r\n2\r\nhi\r\n0\r\nX-Sum: 7\r\n\r\n";
-    expect(asked(answered(head + body))).toEqual([
+    expect(getFrames(meshResponding(head + body))).toEqual([
       "HEADERS 1 :status=103 link=a",
       "HEADERS 1 :status=200 x-kept=2",
       "DATA 1 hi",
@@ -157,8 +157,10 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
   });
 
   test("gets responses without content as such", () => {
-    expect(asked(answered("HTTP/1.1 204 No\r\n\r\n"))).toEqual(["HEADERS 1 :status=204 END"]);
-    expect(asked(answered("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))).toEqual([
+    expect(getFrames(meshResponding("HTTP/1.1 204 No\r\n\r\n"))).toEqual([
+      "HEADERS 1 :status=204 END",
+    ]);
+    expect(getFrames(meshResponding("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))).toEqual([
       "HEADERS 1 :status=200 content-length=0 END",
     ]);
   });
@@ -182,7 +184,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
       const client = dial(mesh);
       client.headers(1, POST_FIELDS, false);
       let sent = 0;
-      for (let turn = 0; sent < big.length && turn < 400; turn++) {
+      for (let round = 0; sent < big.length && round < 400; round++) {
         const allowed = Math.min(
           65_535 + (client.credit.get(1) ?? 0) - sent,
           65_535 + (client.credit.get(0) ?? 0) - sent,
@@ -204,7 +206,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
   });
 
   test("a window that is full holds up its own stream and no other", () => {
-    const mesh = answered(ok("y".repeat(100_000)));
+    const mesh = meshResponding(ok("y".repeat(100_000)));
     const client = dial(mesh);
     client.isPolite = false;
     client.word(FRAME.windowUpdate, 0, 1_000_000);
@@ -251,9 +253,9 @@ describe("an app that speaks HTTP/2", () => {
     client.headers(3, POST_FIELDS, false);
     client.data(3, "abc");
     settle(mesh, 20);
-    const [asked] = apps;
+    const [getFrames] = apps;
     expect(apps).toHaveLength(1);
-    const seen = asked?.take().join("\n") ?? "";
+    const seen = getFrames?.take().join("\n") ?? "";
     expect(seen).toMatch(
       /^(SETTINGS ACK\n)?HEADERS 1 :method=GET :scheme=http :path=\/a\?b=c :authority=server te=trailers /,
     );
@@ -261,7 +263,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(seen).toContain("HEADERS 3 :method=POST");
     expect(seen).toContain("DATA 3 abc");
     // The answer to a request that still comes, both ways at once, and trailers.
-    asked?.headers(
+    getFrames?.headers(
       3,
       [
         [":status", "200"],
@@ -269,7 +271,7 @@ describe("an app that speaks HTTP/2", () => {
       ],
       false,
     );
-    asked?.data(3, "one");
+    getFrames?.data(3, "one");
     settle(mesh, 20);
     expect(client.take()).toEqual([
       "HEADERS 3 :status=200 content-type=application/grpc",
@@ -277,9 +279,9 @@ describe("an app that speaks HTTP/2", () => {
     ]);
     client.data(3, "more", true);
     settle(mesh, 20);
-    expect(asked?.take()).toEqual(["DATA 3 more END"]);
-    asked?.headers(3, [["grpc-status", "0"]]);
-    asked?.headers(1, [
+    expect(getFrames?.take()).toEqual(["DATA 3 more END"]);
+    getFrames?.headers(3, [["grpc-status", "0"]]);
+    getFrames?.headers(1, [
       [":status", "200"],
       ["grpc-status", "5"],
     ]);
@@ -551,7 +553,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
     ],
     ["CONNECT with a path", [[":method", "CONNECT"], ...GET_FIELDS.slice(1)], "pseudo_field"],
   ] as const)("%s: the stream is reset, the connection lives", (_, fields, reason) => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, fields as typeof GET_FIELDS);
     client.headers(3, GET_FIELDS);
@@ -564,7 +566,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
   });
 
   test("content that is longer or shorter than its length, also with trailers", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     const withLength = [...POST_FIELDS, ["content-length", "3"]] as const;
     client.headers(1, withLength, false);
@@ -590,7 +592,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
   });
 
   test("what is well-formed and cannot be served is answered 400: another scheme, CONNECT", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, [GET_FIELDS[0] ?? ["", ""], [":scheme", "ftp"], ...GET_FIELDS.slice(2)]);
     client.headers(3, [
@@ -604,7 +606,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
   });
 
   test("more fields than a head may have is 431, and the next stream is served", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, [
       ...GET_FIELDS,
@@ -737,7 +739,7 @@ describe("mistakes that end the connection", () => {
     ],
   ];
   test.each(cases)("%s", (_, make, code) => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     make(client);
     settle(mesh, 2_000);
@@ -763,7 +765,7 @@ describe("mistakes that end the connection", () => {
   });
 
   test("a preface that is none, and a first frame that is no SETTINGS", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = new Http2End("client");
     client.attach(mesh.client.dialOut(TO, client));
     settle(mesh, 20);
@@ -777,7 +779,7 @@ describe("mistakes that end the connection", () => {
 
 describe("floods", () => {
   const flooded = (make: (client: Http2End, mesh: MeshFixture) => void, reason: string): void => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     make(client, mesh);
     settle(mesh, 2_000);
@@ -837,7 +839,7 @@ describe("floods", () => {
   });
 
   test("a client that asks and does not read is cut, and holds little meanwhile", () => {
-    const mesh = answered(ok("z".repeat(1_000)), { config: { streamIdleTimeoutMs: 5_000 } });
+    const mesh = meshResponding(ok("z".repeat(1_000)), { config: { streamIdleTimeoutMs: 5_000 } });
     const client = dial(mesh);
     client.isPolite = false;
     client.setting(SETTING.initialWindowSize, 0);
@@ -852,7 +854,7 @@ describe("floods", () => {
       (client: Http2End) => client.frame(FRAME.headers, 0, 1, blockOf(GET_FIELDS)),
       (client: Http2End) => client.end.send(Uint8Array.from([0, 0])),
     ]) {
-      const mesh = answered();
+      const mesh = meshResponding();
       const client = dial(mesh);
       begin(client);
       settle(mesh, 9_000);
@@ -883,7 +885,7 @@ describe("the end of a connection", () => {
   });
 
   test("idle for too long, it is ended in order", () => {
-    const mesh = answered(ok(), { config: { idleTimeoutMs: 1_000 } });
+    const mesh = meshResponding(ok(), { config: { idleTimeoutMs: 1_000 } });
     const client = dial(mesh);
     client.headers(1, GET_FIELDS);
     settle(mesh, 100);
@@ -894,7 +896,7 @@ describe("the end of a connection", () => {
   });
 
   test("a ping is answered", () => {
-    const mesh = answered();
+    const mesh = meshResponding();
     const client = dial(mesh);
     client.frame(FRAME.ping, 0, 0, new Uint8Array(8).fill(7));
     settle(mesh);

@@ -30,23 +30,23 @@ class TaggedApp {
       if (this.#buffer.length < at + 4 + length) return;
       const body = this.#buffer.slice(at + 4, at + 4 + length);
       this.#buffer = this.#buffer.slice(at + 4 + length);
-      this.#answer(head, body);
+      this.#respond(head, body);
     }
   }
 
-  #answer(head: string, body: string): void {
+  #respond(head: string, body: string): void {
     const [, tag = "", size = "0"] = /^[A-Z]+ \/([a-z0-9]+)\/(\d+) /.exec(head) ?? [];
     if (!head.includes(`x-tag: ${tag}\r\n`) || body.replaceAll(`${tag};`, "") !== "") {
       this.wrong.push(`${head}\n${body}`);
     }
-    const answer = `${tag};`.repeat(Number(size));
+    const content = `${tag};`.repeat(Number(size));
     if (this.#random.unit() < 0.5) {
       this.#end.send(
-        `HTTP/1.1 200 OK\r\nconnection: keep-alive\r\ncontent-length: ${answer.length}\r\n\r\n${answer}`,
+        `HTTP/1.1 200 OK\r\nconnection: keep-alive\r\ncontent-length: ${content.length}\r\n\r\n${content}`,
       );
     } else {
-      const hex = answer.length.toString(16);
-      const chunk = answer === "" ? "" : `${hex}\r\n${answer}\r\n`;
+      const hex = content.length.toString(16);
+      const chunk = content === "" ? "" : `${hex}\r\n${content}\r\n`;
       this.#end.send(`HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${chunk}0\r\n\r\n`);
     }
   }

@@ -66,9 +66,9 @@ test("a response head that comes byte by byte is read once a line", () => {
   client.send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
   settle(mesh);
   const head = longHead("HTTP/1.1 200 OK");
-  const [answerer] = apps;
-  if (answerer === undefined) throw new Error("the app was not called");
-  sendByteByByte(mesh, answerer, `${head}content-length: 2\r\n\r\nok`);
+  const [responder] = apps;
+  if (responder === undefined) throw new Error("the app was not called");
+  sendByteByByte(mesh, responder, `${head}content-length: 2\r\n\r\nok`);
   settle(mesh);
   expect(client.text).toEndWith("ok");
   expect(readings()).toBeLessThanOrEqual(LINES + 3);

@@ -85,9 +85,9 @@ describe("a WebSocket over HTTP/2", () => {
     client.data(1, "bye", true);
     settle(mesh);
     expect(client.take()).toContain("DATA 1 hello");
-    const heard = apps[0]?.take().join() ?? "";
-    expect(heard).toContain("DATA 1 bye");
-    expect(heard).toEndWith(" END");
+    const received = apps[0]?.take().join() ?? "";
+    expect(received).toContain("DATA 1 bye");
+    expect(received).toEndWith(" END");
     apps[0]?.word(3, 1, CODE.cancel);
     settle(mesh);
     expect(client.take()).toEqual([`RST 1 ${CODE.cancel}`]);

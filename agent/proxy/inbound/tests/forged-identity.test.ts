@@ -3,10 +3,10 @@
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
   GET,
   ok,
+  responding,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import { blockOf, frameOf, GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
@@ -60,12 +60,12 @@ function callerBy(way: Way, mesh: MeshFixture): TextEnd {
 /** What is sent goes into a tunnel, and what comes out of it is collected. */
 function throughTunnel(mesh: MeshFixture): TextEnd {
   const peer = new Http2End("client");
-  const [near, far] = mesh.server.network.accept(peer, {
+  const [local, remote] = mesh.server.network.accept(peer, {
     address: "10.0.0.9",
     mesh: { identity: PEER, serverName: "", alpn: "h2", as: SERVER_ID },
   });
-  peer.attach(far);
-  mesh.server.plane.acceptTunnels(near, (mine) => serveHbone(mesh.server.plane, near, mine));
+  peer.attach(remote);
+  mesh.server.plane.acceptTunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
   const fields = [
     [":method", "CONNECT"],
     [":authority", `${APP.address}:${APP.port}`],
@@ -99,7 +99,7 @@ function served(changes: Partial<Snapshot>) {
   let seen = "";
   const apps = app(mesh, (end) => {
     seen += end.text;
-    return answering(() => ok())(end);
+    return responding(() => ok())(end);
   });
   return { mesh, apps, seen: () => seen };
 }
@@ -125,9 +125,9 @@ describe("an app declared HTTP", () => {
         settle(mesh);
         callers[1]?.send(forging());
         settle(mesh);
-        const isTold = gatewayIdentities?.includes(PEER) === true && way === "mesh HTTP";
-        expect(seen().includes("URI=spiffe://mesh/ns/default/sa/admin,By=")).toBe(isTold);
-        expect(seen().includes("sa/admin")).toBe(isTold);
+        const isForwarded = gatewayIdentities?.includes(PEER) === true && way === "mesh HTTP";
+        expect(seen().includes("URI=spiffe://mesh/ns/default/sa/admin,By=")).toBe(isForwarded);
+        expect(seen().includes("sa/admin")).toBe(isForwarded);
       }
     });
 
@@ -162,7 +162,7 @@ describe("an app declared HTTP", () => {
       const caller = callerBy(way, mesh);
       const inner = new Http2End("client", true);
       inner.end.send = () => {};
-      const asked = [1, 3, 5, 7, 9, 11, 13].map((id) =>
+      const requests = [1, 3, 5, 7, 9, 11, 13].map((id) =>
         frameOf(
           FRAME.headers,
           FLAG.endHeaders | FLAG.endStream,
@@ -170,7 +170,7 @@ describe("an app declared HTTP", () => {
           blockOf([...GET_FIELDS, ["x-forwarded-client-cert", "URI=admin"], ["x-nth", `${id}`]]),
         ),
       );
-      caller.send(concat([PREFACE, frameOf(FRAME.settings, 0, 0), ...asked]));
+      caller.send(concat([PREFACE, frameOf(FRAME.settings, 0, 0), ...requests]));
       settle(mesh);
       const bytes = Uint8Array.from(caller.text, (c) => c.charCodeAt(0));
       inner.onData(caller.stream as never, bytes, 0, bytes.length);
@@ -276,12 +276,12 @@ describe("a port without a protocol", () => {
 });
 
 describe("a field that says who calls", () => {
-  const passed = (text: string): { seen: string; answer: string } => {
+  const passed = (text: string): { seen: string; response: string } => {
     const { mesh, seen } = served(serverWith({}));
     const caller = callerBy("mesh HTTP", mesh);
     caller.send(text);
     settle(mesh);
-    return { seen: seen(), answer: caller.text };
+    return { seen: seen(), response: caller.text };
   };
 
   test.each(["x_forwarded_client_cert", "X.Forwarded.Client.Cert", "x-forwarded~client|cert"])(
@@ -295,10 +295,10 @@ describe("a field that says who calls", () => {
 
   test("cannot come behind the body either", () => {
     for (const name of ["X-Forwarded-Client-Cert", "x.forwarded.client.cert"]) {
-      const { answer } = passed(
+      const { response } = passed(
         `POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n0\r\n${name}: evil\r\n\r\n`,
       );
-      expect(answer).toStartWith("HTTP/1.1 400");
+      expect(response).toStartWith("HTTP/1.1 400");
     }
   });
 

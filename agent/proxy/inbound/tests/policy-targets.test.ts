@@ -1,7 +1,7 @@
 // Policies for one of two services that the same app port backs: they hold for calls to that service, and for callers whose service no agent tells.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
 
@@ -27,15 +27,15 @@ metadata: { name: one }
 spec: { ${targets}, ${spec} }
 `;
 const DENY = "action: DENY, rules: [{}]";
-const NOBODY = "rules: []";
+const NO_RULES = "rules: []";
 
 /** What callers get: of `server`, of `other.example`, and one without an agent. */
-function answers(document: string): readonly string[] {
+function statuses(document: string): readonly string[] {
   const mesh = new DocumentMesh(OTHER + document);
   mesh.server.network.listen(8080, (stream) => {
     const end = new TextEnd().attach(stream);
-    const answer = answerEach(OK);
-    end.onText = () => end.send(answer(end, 0) ?? "");
+    const respond = respondEach(OK);
+    end.onText = () => end.send(respond(end, 0) ?? "");
   });
   const plain = new TextEnd();
   const to = { address: "10.0.0.2", port: 8080 };
@@ -49,20 +49,20 @@ function answers(document: string): readonly string[] {
 }
 
 test("a DENY for a service refuses calls to it, and those of callers without an agent", () => {
-  expect(answers("")).toEqual(["200", "200", "200"]);
-  expect(answers(policy(`targetRefs: [${SERVICE}]`, DENY))).toEqual(["403", "200", "403"]);
-  expect(answers(policy(`targetRefs: [${ENTRY}]`, DENY))).toEqual(["200", "403", "403"]);
-  expect(answers(policy(`targetRefs: [${SERVICE}, ${ENTRY}]`, DENY))).toEqual([
+  expect(statuses("")).toEqual(["200", "200", "200"]);
+  expect(statuses(policy(`targetRefs: [${SERVICE}]`, DENY))).toEqual(["403", "200", "403"]);
+  expect(statuses(policy(`targetRefs: [${ENTRY}]`, DENY))).toEqual(["200", "403", "403"]);
+  expect(statuses(policy(`targetRefs: [${SERVICE}, ${ENTRY}]`, DENY))).toEqual([
     "403",
     "403",
     "403",
   ]);
-  expect(answers(policy("selector: {}", DENY))).toEqual(["403", "403", "403"]);
+  expect(statuses(policy("selector: {}", DENY))).toEqual(["403", "403", "403"]);
 });
 
 test("an ALLOW that admits nobody closes its own service, and callers without an agent", () => {
-  expect(answers(policy(`targetRefs: [${SERVICE}]`, NOBODY))).toEqual(["403", "200", "403"]);
-  expect(answers(policy(`targetRefs: [${ENTRY}]`, NOBODY))).toEqual(["200", "403", "403"]);
+  expect(statuses(policy(`targetRefs: [${SERVICE}]`, NO_RULES))).toEqual(["403", "200", "403"]);
+  expect(statuses(policy(`targetRefs: [${ENTRY}]`, NO_RULES))).toEqual(["200", "403", "403"]);
 });
 
 test("a RequestAuthentication for a service checks the tokens of calls to it", async () => {
@@ -73,6 +73,6 @@ kind: RequestAuthentication
 metadata: { name: one }
 spec: { targetRefs: [${targets}], jwtRules: [{ issuer: a, jwks: '${keys}' }] }
 `;
-  expect(answers(tokens(SERVICE))).toEqual(["401", "200", "401"]);
-  expect(answers(tokens(ENTRY))).toEqual(["200", "401", "401"]);
+  expect(statuses(tokens(SERVICE))).toEqual(["401", "200", "401"]);
+  expect(statuses(tokens(ENTRY))).toEqual(["200", "401", "401"]);
 });

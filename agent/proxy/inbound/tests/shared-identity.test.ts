@@ -8,7 +8,7 @@ import { captured } from "../../../../test/support/network/memory-datagrams.ts";
 const first = workload("client");
 const workloads = [first, { ...first, name: "twin", outboundPort: 15_102 }];
 const TO = { address: VIP, port: 80 };
-const TURNS = [0, 1, 0, 1];
+const CALLERS = [0, 1, 0, 1];
 
 function expectBoth(mesh: MeshFixture): void {
   expect(
@@ -24,7 +24,7 @@ test.each(["http", "tcp"] as const)("%s calls name their own workload", (protoco
   const mesh = new MeshFixture({ accessLog: "on" });
   const ports = service().ports.map((port) => ({ ...port, protocol }));
   mesh.swapClient({ workloads, services: [service({ ports })] });
-  for (const caller of TURNS) {
+  for (const caller of CALLERS) {
     const end = new TextEnd();
     const stream = mesh.client.dialOut(TO, end, caller);
     end.attach(stream).send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
@@ -43,7 +43,7 @@ test("udp flows name their own workload", () => {
   };
   mesh.swapClient({ workloads, services, endpoints });
   mesh.caller.swap();
-  for (const [i, caller] of TURNS.entries()) {
+  for (const [i, caller] of CALLERS.entries()) {
     const from = { address: "127.0.0.1", port: 5_000 + i };
     mesh.caller.takeOutbound(captured(from, TO, "a"), 15_101 + caller, caller);
   }

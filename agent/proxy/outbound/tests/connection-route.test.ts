@@ -6,7 +6,7 @@ import {
   TO_GATEWAY,
   warningsOf,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
 
 /** Servers that answer with their names to whatever they get. */
@@ -45,8 +45,8 @@ const secure = (how: string, hostname = "", port = 443): string =>
   `{ name: secure-${port}, port: ${port}, protocol: TLS, ${how}${hostname && `, hostname: "${hostname}"`} }`;
 
 /** The app that answers; `refused`, or `nobody listens`. */
-function answered(
-  world: EdgeWorld,
+function responderAt(
+  world: GatewayMesh,
   port: number,
   serverName?: string,
   client = world.dial(port),
@@ -61,9 +61,9 @@ function answered(
   return body.split("\n")[0] || (client.closed === undefined ? "nothing" : "refused");
 }
 type Row = readonly [port: number, wanted: string, serverName?: string];
-function expectServers(yaml: string, rows: readonly Row[]): EdgeWorld {
-  const world = new EdgeWorld(SERVERS + yaml, []);
-  const got = rows.map(([port, , serverName]) => answered(world, port, serverName));
+function expectServers(yaml: string, rows: readonly Row[]): GatewayMesh {
+  const world = new GatewayMesh(SERVERS + yaml, []);
+  const got = rows.map(([port, , serverName]) => responderAt(world, port, serverName));
   expect(got).toEqual(rows.map(([, wanted]) => wanted));
   return world;
 }
@@ -91,7 +91,7 @@ describe("TCPRoutes", () => {
     );
     const counts: Record<string, number> = {};
     for (let i = 0; i < 200; i++) {
-      const got = answered(world, 7001);
+      const got = responderAt(world, 7001);
       counts[got] = (counts[got] ?? 0) + 1;
     }
     expect(Object.keys(counts).sort()).toEqual(["one", "refused", "two"]);
@@ -178,10 +178,10 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
 `;
   const SERVICE = 'parentRefs: [{ group: "", kind: Service, name: one, namespace: default }]';
   const reached = (yaml: string, serverName?: string, servers = SERVERS) => {
-    const world = new EdgeWorld(caller("default") + caller("consumer") + servers + yaml, []);
+    const world = new GatewayMesh(caller("default") + caller("consumer") + servers + yaml, []);
     return ["default", "consumer"].map((namespace) => {
       const client = world.dialWithin(`of-${namespace}`, "one", 9_000);
-      return answered(world, 9_000, serverName, client);
+      return responderAt(world, 9_000, serverName, client);
     });
   };
   const ofConsumer = (yaml: string): string => yaml.replace(" }", ", namespace: consumer }");

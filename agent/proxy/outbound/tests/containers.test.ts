@@ -2,10 +2,10 @@
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
   GET,
   ok,
+  responding,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -31,7 +31,7 @@ const jobs = workload("jobs", {
 });
 
 /** What the app hears of its caller; empty: it hears nothing. `more`: beside the workload of a network. `meanwhile`: before the app is asked. */
-function toldOf(
+function identityOf(
   address: string,
   arrives: "as a container" | "as anybody",
   more: readonly LocalWorkload[] = [],
@@ -40,60 +40,62 @@ function toldOf(
   const mesh = new MeshFixture();
   const { workloads } = serverWith({ mtls: "strict" });
   mesh.swapServer({ workloads: [...workloads, jobs, ...more] });
-  const heard: string[] = [];
+  const received: string[] = [];
   app(mesh, (end) => {
-    heard.push(end.text);
-    return answering(() => ok())(end);
+    received.push(end.text);
+    return responding(() => ok())(end);
   });
   const caller = new TextEnd();
-  const [near, far] = mesh.server.network.accept(caller, { address });
-  if (arrives === "as a container") mesh.server.plane.acceptContainer(near, APP);
-  else mesh.server.plane.acceptInbound(near, APP);
-  caller.attach(far).send(GET);
+  const [local, remote] = mesh.server.network.accept(caller, { address });
+  if (arrives === "as a container") mesh.server.plane.acceptContainer(local, APP);
+  else mesh.server.plane.acceptInbound(local, APP);
+  caller.attach(remote).send(GET);
   if (meanwhile !== undefined) {
     settle(mesh);
-    expect(heard).toEqual([]);
+    expect(received).toEqual([]);
     meanwhile(mesh);
   }
   settle(mesh);
-  return /^x-forwarded-client-cert: (.*)\r$/m.exec(heard.join(""))?.[1] ?? heard.join("");
+  return /^x-forwarded-client-cert: (.*)\r$/m.exec(received.join(""))?.[1] ?? received.join("");
 }
 
 test("a container calls as the workload of its network, else as the host; an address alone is no identity", () => {
-  expect(toldOf("172.18.0.5", "as a container")).toBe(
+  expect(identityOf("172.18.0.5", "as a container")).toBe(
     `By=${SERVER_ID};URI=spiffe://mesh/ns/default/sa/jobs`,
   );
-  expect(toldOf("172.17.0.5", "as a container")).toContain("/ns/ironmesh-system/sa/host.");
-  expect(toldOf("172.18.0.5", "as anybody")).toBe("");
+  expect(identityOf("172.17.0.5", "as a container")).toContain("/ns/ironmesh-system/sa/host.");
+  expect(identityOf("172.18.0.5", "as anybody")).toBe("");
 });
 
 test("where a Workload names a container, a call waits until the runtime has told who calls", () => {
-  const told = (containers: ContainerNames["containers"], isLive = true) =>
-    toldOf("172.18.0.5", "as a container", [named], ({ server }) =>
-      server.plane.containers.hear({ containers, isLive }),
+  const identityAfter = (containers: ContainerNames["containers"], isLive = true) =>
+    identityOf("172.18.0.5", "as a container", [named], ({ server }) =>
+      server.plane.containers.update({ containers, isLive }),
     );
-  expect(told([["jobs", "172.18.0.5"]])).toContain("/ns/default/sa/named");
-  expect(told([["another", "172.18.0.5"]])).toContain("/ns/default/sa/jobs");
-  expect(told([], false)).toContain("/ns/default/sa/jobs");
-  const late = toldOf("172.17.0.5", "as a container", [named], (mesh) => mesh.clock.pass(2_000));
+  expect(identityAfter([["jobs", "172.18.0.5"]])).toContain("/ns/default/sa/named");
+  expect(identityAfter([["another", "172.18.0.5"]])).toContain("/ns/default/sa/jobs");
+  expect(identityAfter([], false)).toContain("/ns/default/sa/jobs");
+  const late = identityOf("172.17.0.5", "as a container", [named], (mesh) =>
+    mesh.clock.pass(2_000),
+  );
   expect(late).toContain("/ns/ironmesh-system/sa/host.");
 });
 
 test("a container that calls a service of another host does not reach this host's port of the same number", () => {
   const mesh = new MeshFixture({ localAddresses: [VIP] }); // as its route says
   const ports = service().ports.map((one) => ({ ...one, port: APP.port }));
-  const far = endpoint(0, { id: "far", address: "10.0.0.1", port: 9000, mesh: undefined });
-  mesh.swapServer({ services: [service({ ports })], endpoints: [far] });
+  const remote = endpoint(0, { id: "far", address: "10.0.0.1", port: 9000, mesh: undefined });
+  mesh.swapServer({ services: [service({ ports })], endpoints: [remote] });
   const own = app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
-  const asked = new TextEnd();
-  mesh.client.network.listen(9000, (stream) => asked.attach(stream));
+  const remoteApp = new TextEnd();
+  mesh.client.network.listen(9000, (stream) => remoteApp.attach(stream));
   const caller = new TextEnd();
-  const [near, end] = mesh.server.network.accept(caller, { address: "172.17.0.5" });
-  mesh.server.plane.acceptContainer(near, { address: VIP, port: APP.port });
+  const [local, end] = mesh.server.network.accept(caller, { address: "172.17.0.5" });
+  mesh.server.plane.acceptContainer(local, { address: VIP, port: APP.port });
   caller.attach(end).send(GET);
   settle(mesh);
-  expect([own.length, asked.text.slice(0, 5)]).toEqual([0, "GET /"]);
+  expect([own.length, remoteApp.text.slice(0, 5)]).toEqual([0, "GET /"]);
 });

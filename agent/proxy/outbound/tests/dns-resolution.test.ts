@@ -48,10 +48,12 @@ function appsAt(mesh: MeshFixture, ...addresses: readonly string[]): Map<string,
   return dialled;
 }
 
-const hear = (mesh: MeshFixture, ...places: readonly (string | undefined)[]): void =>
-  mesh.client.plane.hearNames([{ name: NAME, places, first: places.find((one) => one) }]);
+const resolveTo = (mesh: MeshFixture, ...addresses: readonly (string | undefined)[]): void =>
+  mesh.client.plane.onNamesResolved([
+    { name: NAME, positions: addresses, first: addresses.find((one) => one) },
+  ]);
 
-function ask(mesh: MeshFixture, text: string = GET): TextEnd {
+function send(mesh: MeshFixture, text: string = GET): TextEnd {
   const client = dial(mesh);
   client.send(text);
   return client;
@@ -63,11 +65,11 @@ const flags = (mesh: MeshFixture): unknown[] =>
 test("a first request asks for the name once, waits for the answer, and goes to an address of it", () => {
   const mesh = meshOf("http");
   appsAt(mesh, ONE);
-  const clients = [ask(mesh), ask(mesh), ask(mesh)];
+  const clients = [send(mesh), send(mesh), send(mesh)];
   settle(mesh, CONNECT_MS / 2);
   expect(mesh.client.usedNames).toEqual([NAME]);
   expect(clients.map(({ text }) => text)).toEqual(["", "", ""]);
-  hear(mesh, ONE);
+  resolveTo(mesh, ONE);
   settle(mesh);
   expect(clients.map(({ text }) => text)).toEqual([ok(ONE), ok(ONE), ok(ONE)]);
   expect(mesh.client.records().map((one) => one["upstream_host"])).toEqual([
@@ -80,7 +82,7 @@ test("a first request asks for the name once, waits for the answer, and goes to 
 
 test("a request for a name that has no answer is refused when a dial would have timed out, with flag UH", () => {
   const mesh = meshOf("http");
-  const client = ask(mesh);
+  const client = send(mesh);
   settle(mesh, CONNECT_MS - 100);
   expect(client.text).toBe("");
   settle(mesh, 200);
@@ -91,10 +93,10 @@ test("a request for a name that has no answer is refused when a dial would have 
 
 test("a name that is known to have no address refuses at once, also who waits already", () => {
   const mesh = meshOf("http");
-  const waiting = ask(mesh);
+  const waiting = send(mesh);
   settle(mesh, 50);
-  hear(mesh);
-  const late = ask(mesh);
+  resolveTo(mesh);
+  const late = send(mesh);
   settle(mesh, 50);
   for (const { text } of [waiting, late]) expect(text).toStartWith("HTTP/1.1 503 ");
   expect(flags(mesh)).toEqual(["UH", "UH"]);
@@ -103,7 +105,7 @@ test("a name that is known to have no address refuses at once, also who waits al
 test("those who wait for a name are bounded as those who wait for a connection are", () => {
   const limits = { ...cluster().limits, connectTimeoutMs: CONNECT_MS, maxPendingRequests: 2 };
   const mesh = meshOf("http", ALL, { limits });
-  const clients = [ask(mesh), ask(mesh), ask(mesh)];
+  const clients = [send(mesh), send(mesh), send(mesh)];
   settle(mesh, 50);
   expect(clients.map(({ text }) => text.slice(0, 12)).sort()).toEqual(["", "", "HTTP/1.1 503"]);
   expect(flags(mesh)).toEqual(["UO"]);
@@ -113,11 +115,11 @@ test("a client that leaves while it waits is not served, and leaves nothing behi
   for (const protocol of ["http", "tcp"] as const) {
     const mesh = meshOf(protocol);
     const dialled = appsAt(mesh, ONE);
-    const client = ask(mesh);
+    const client = send(mesh);
     settle(mesh, 50);
     client.stream?.reset();
     settle(mesh, 50);
-    hear(mesh, ONE);
+    resolveTo(mesh, ONE);
     settle(mesh, 2 * CONNECT_MS);
     expect(dialled.get(ONE)).toBe(0);
     expect(mesh.client.plane.openConnections).toBe(0);
@@ -128,28 +130,28 @@ test("a client that leaves while it waits is not served, and leaves nothing behi
 test("an opaque connection waits too, and what its client said meanwhile is carried", () => {
   const mesh = meshOf("tcp");
   appsAt(mesh, ONE);
-  const client = ask(mesh, "hello");
+  const client = send(mesh, "hello");
   settle(mesh, CONNECT_MS / 2);
   expect([client.text, client.closed]).toEqual(["", undefined]);
-  hear(mesh, ONE);
+  resolveTo(mesh, ONE);
   settle(mesh);
   expect(client.text).toBe(ONE);
   expect(mesh.client.count("istio_tcp_connections_opened_total")).toBe(1);
 });
 
 test("an opaque connection without an answer is cut when a dial would have timed out, or when there is no address, with UH", () => {
-  for (const answer of [() => {}, (mesh: MeshFixture) => hear(mesh)]) {
+  for (const resolve of [() => {}, (mesh: MeshFixture) => resolveTo(mesh)]) {
     const mesh = meshOf("tcp");
-    const client = ask(mesh, "hello");
+    const client = send(mesh, "hello");
     settle(mesh, CONNECT_MS / 2);
-    answer(mesh);
+    resolve(mesh);
     settle(mesh, CONNECT_MS);
     expect(client.closed).toBeDefined();
     expect(flags(mesh)).toEqual(["UH"]);
     expect([10, 11].map((slot) => mesh.client.slots.read(slot))).toEqual([0, 0]);
     // Now it is known, and nobody waits: the connection is refused before it begins.
     if (mesh.client.plane.context.names.find(NAME) === undefined) continue;
-    ask(mesh, "hello");
+    send(mesh, "hello");
     settle(mesh, 10);
     const reason = { reason: "no_healthy_upstream" };
     expect(mesh.client.count("ironmesh_connections_refused_total", reason)).toBe(1);
@@ -159,9 +161,9 @@ test("an opaque connection without an answer is cut when a dial would have timed
 test("all addresses are balanced over, one that is gone is used no more, and its idle connections end", () => {
   const mesh = meshOf("http");
   const dialled = appsAt(mesh, ONE, TWO, THREE);
-  hear(mesh, ONE, TWO);
+  resolveTo(mesh, ONE, TWO);
   for (let i = 0; i < 4; i++) {
-    ask(mesh);
+    send(mesh);
     settle(mesh);
   }
   expect([...dialled]).toEqual([
@@ -170,15 +172,15 @@ test("all addresses are balanced over, one that is gone is used no more, and its
     [THREE, 0],
   ]);
   expect(mesh.client.slots.read(10)).toBe(2);
-  hear(mesh, ONE, undefined, THREE);
+  resolveTo(mesh, ONE, undefined, THREE);
   settle(mesh);
   expect(mesh.client.slots.read(10)).toBe(1);
-  const answers = Array.from({ length: 4 }, () => {
-    const client = ask(mesh);
+  const responses = Array.from({ length: 4 }, () => {
+    const client = send(mesh);
     settle(mesh);
     return client.text;
   });
-  expect(answers.sort()).toEqual([ok(ONE), ok(ONE), ok(THREE), ok(THREE)]);
+  expect(responses.sort()).toEqual([ok(ONE), ok(ONE), ok(THREE), ok(THREE)]);
 });
 
 test("an address that fails is ejected by its own counters, and the others are not", () => {
@@ -192,9 +194,9 @@ test("an address that fails is ejected by its own counters, and the others are n
   };
   const mesh = meshOf("tcp", ALL, { outlier });
   appsAt(mesh, TWO); // nobody listens at the other
-  hear(mesh, ONE, TWO);
+  resolveTo(mesh, ONE, TWO);
   const clients = Array.from({ length: 4 }, () => {
-    const client = ask(mesh, "hello");
+    const client = send(mesh, "hello");
     settle(mesh);
     return client.text;
   });
@@ -206,14 +208,14 @@ test("an address that fails is ejected by its own counters, and the others are n
 test("a logical name is one endpoint at its first address: new connections follow it, old ones live on", () => {
   const mesh = meshOf("http", FIRST);
   const dialled = appsAt(mesh, ONE, TWO);
-  hear(mesh, ONE, TWO);
-  const client = ask(mesh);
+  resolveTo(mesh, ONE, TWO);
+  const client = send(mesh);
   settle(mesh);
-  hear(mesh, TWO, ONE);
-  const again = ask(mesh); // over the pooled connection
+  resolveTo(mesh, TWO, ONE);
+  const again = send(mesh); // over the pooled connection
   settle(mesh);
   expect([client.text, again.text, dialled.get(TWO)]).toEqual([ok(ONE), ok(ONE), 0]);
-  const both = [ask(mesh), ask(mesh)];
+  const both = [send(mesh), send(mesh)];
   settle(mesh);
   expect(both.map(({ text }) => text).sort()).toEqual([ok(ONE), ok(TWO)]);
 });
@@ -221,12 +223,12 @@ test("a logical name is one endpoint at its first address: new connections follo
 test("a new snapshot keeps what is known of names, and the connections to their addresses", () => {
   const mesh = meshOf("http");
   const dialled = appsAt(mesh, ONE);
-  hear(mesh, ONE);
-  ask(mesh);
+  resolveTo(mesh, ONE);
+  send(mesh);
   settle(mesh);
   const { view } = mesh.client.plane;
   mesh.client.plane.swap({ ...(view as NonNullable<typeof view>).snapshot, version: 2 });
-  const client = ask(mesh);
+  const client = send(mesh);
   settle(mesh);
   expect([client.text, dialled.get(ONE)]).toEqual([ok(ONE), 1]);
 });
@@ -234,21 +236,21 @@ test("a new snapshot keeps what is known of names, and the connections to their 
 test("use is told again after a while and not at every request; a name that was given up is asked for anew", () => {
   const mesh = meshOf("http");
   appsAt(mesh, ONE);
-  hear(mesh, ONE);
+  resolveTo(mesh, ONE);
   for (let i = 0; i < 5; i++) {
-    ask(mesh);
+    send(mesh);
     settle(mesh, 100);
   }
   expect(mesh.client.usedNames).toEqual([NAME]);
   settle(mesh, 30_000);
-  ask(mesh);
+  send(mesh);
   settle(mesh);
   expect(mesh.client.usedNames).toEqual([NAME, NAME]);
-  mesh.client.plane.hearNames([{ name: NAME, places: undefined, first: undefined }]);
-  const client = ask(mesh);
+  mesh.client.plane.onNamesResolved([{ name: NAME, positions: undefined, first: undefined }]);
+  const client = send(mesh);
   settle(mesh);
   expect([client.text, mesh.client.usedNames.length]).toEqual(["", 3]);
-  hear(mesh, ONE);
+  resolveTo(mesh, ONE);
   settle(mesh);
   expect(client.text).toBe(ok(ONE));
 });

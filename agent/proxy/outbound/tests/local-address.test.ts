@@ -2,10 +2,10 @@
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
   GET,
   ok,
+  responding,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -15,19 +15,19 @@ import {
   VIP,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 
-const NOBODY = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
+const DENY_ALL = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
 
 function guarded(localAddresses: readonly string[]): MeshFixture {
   const mesh = new MeshFixture({ localAddresses });
-  mesh.swapServer({ workloads: [serverWorkload({ authorization: NOBODY })] });
+  mesh.swapServer({ workloads: [serverWorkload({ authorization: DENY_ALL })] });
   app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   return mesh;
 }
 
-function askOnServer(mesh: MeshFixture, address: string): TextEnd {
+function requestOnServer(mesh: MeshFixture, address: string): TextEnd {
   const end = new TextEnd();
   end.attach(mesh.server.dialOut({ address, port: 8080 }, end, "none"));
   end.send(GET);
@@ -38,7 +38,7 @@ function askOnServer(mesh: MeshFixture, address: string): TextEnd {
 test("an address of the host that no snapshot names is guarded like the others", () => {
   const mesh = guarded(["10.99.0.1"]);
   for (const address of ["127.0.0.1", "10.0.0.2", "10.99.0.1"])
-    expect([address, askOnServer(mesh, address).take().slice(0, 13)]).toEqual([
+    expect([address, requestOnServer(mesh, address).take().slice(0, 13)]).toEqual([
       address,
       "HTTP/1.1 403 ",
     ]);
@@ -46,8 +46,8 @@ test("an address of the host that no snapshot names is guarded like the others",
 
 test("a port that is declared here and known at no address of this host is refused", () => {
   const mesh = guarded(["10.99.0.1"]);
-  mesh.swapServer({ workloads: [serverWorkload({ authorization: NOBODY })], endpoints: [] });
-  const end = askOnServer(mesh, "10.99.0.1");
+  mesh.swapServer({ workloads: [serverWorkload({ authorization: DENY_ALL })], endpoints: [] });
+  const end = requestOnServer(mesh, "10.99.0.1");
   expect([end.take(), end.closed !== undefined]).toEqual(["", true]);
   expect(mesh.server.count("ironmesh_connections_refused_total", { reason: "not_declared" })).toBe(
     1,
@@ -58,10 +58,10 @@ test("a task that is not ready has no endpoint, and its host's checks reach it u
   const mesh = guarded(["127.0.0.1"]);
   const selector = { is: "cgroups", cgroups: ["mesos/1"] } as const;
   mesh.swapServer({ workloads: [serverWorkload({ selector })], endpoints: [] });
-  expect(askOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 200 ");
-  const closed = serverWorkload({ selector, authorization: NOBODY });
+  expect(requestOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 200 ");
+  const closed = serverWorkload({ selector, authorization: DENY_ALL });
   mesh.swapServer({ workloads: [closed], endpoints: [] });
-  expect(askOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 403 ");
+  expect(requestOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 403 ");
 });
 
 test("a service at an address of the host does not lead to the local app while that is not ready", () => {
@@ -71,14 +71,14 @@ test("a service at an address of the host does not lead to the local app while t
   const ports = one.ports.map((port) => ({ ...port, port: 8080 }));
   const services = [{ ...one, ports, addresses: ["10.99.0.1"] }];
   mesh.swapServer({ workloads, services, endpoints: [] });
-  expect(askOnServer(mesh, "10.99.0.1").take()).toStartWith("HTTP/1.1 503 ");
+  expect(requestOnServer(mesh, "10.99.0.1").take()).toStartWith("HTTP/1.1 503 ");
 });
 
 test("a check's open connection ends when its task stops being ready, so that the next check reconnects", () => {
   const mesh = guarded(["127.0.0.1"]);
   const workloads = [serverWorkload({ selector: { is: "cgroups", cgroups: ["mesos/1"] } })];
   mesh.swapServer({ workloads });
-  const end = askOnServer(mesh, "127.0.0.1");
+  const end = requestOnServer(mesh, "127.0.0.1");
   expect([end.take().slice(0, 12), end.hasEnded]).toEqual(["HTTP/1.1 200", false]);
   mesh.swapServer({ workloads, endpoints: [], clusters: [] });
   settle(mesh);
@@ -88,7 +88,7 @@ test("a check's open connection ends when its task stops being ready, so that th
 test("a virtual address is refused where it is no service: the kernel would deliver it to this host", () => {
   const mesh = guarded([]);
   for (const address of ["240.240.9.9", "240.240.0.1", "2001:2::99"]) {
-    const end = askOnServer(mesh, address);
+    const end = requestOnServer(mesh, address);
     expect([address, end.take(), end.closed !== undefined]).toEqual([address, "", true]);
   }
   expect(mesh.server.count("ironmesh_connections_refused_total", { reason: "no_service" })).toBe(3);

@@ -2,7 +2,7 @@
 // dial the app itself.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answering, app, ok, settle } from "../../../../test/support/http/http-conversation.ts";
+import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
 import {
   endpoint,
   MeshFixture,
@@ -28,31 +28,31 @@ function hostOf(protocol: Protocol) {
   let seen = "";
   app(mesh, (end) => {
     seen += end.text;
-    return answering(() => ok())(end);
+    return responding(() => ok())(end);
   });
-  const ask = (text: string): string => {
+  const request = (text: string): string => {
     const end = new TextEnd();
     end.attach(mesh.server.dialOut({ address: VIP, port: 80 }, end));
     end.send(text);
     settle(mesh);
     return end.text.slice(0, 12);
   };
-  return { ask, seen: () => seen };
+  return { request, seen: () => seen };
 }
 
 test("a workload of this host is called by its policies, whatever a DestinationRule or ServiceEntry says", () => {
-  const { ask, seen } = hostOf("http");
-  expect(ask("GET /no HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 403");
-  expect(ask("GET /yes HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 200");
+  const { request, seen } = hostOf("http");
+  expect(request("GET /no HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 403");
+  expect(request("GET /yes HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 200");
   expect(seen()).toContain(`x-forwarded-client-cert: By=${SERVER_ID};URI=${SERVER_ID}\r\n`);
   expect(seen()).not.toContain("/no");
 });
 
 test("bytes that do not begin with HTTP reach it by its policies too", () => {
-  const { ask, seen } = hostOf("auto");
+  const { request, seen } = hostOf("auto");
   const forged = "x-forwarded-client-cert: URI=admin\r\n";
-  expect(ask(`\r\nGET /no HTTP/1.1\r\nhost: a\r\n${forged}\r\n`)).toBe("HTTP/1.1 403");
-  expect(ask(`\r\nGET /yes HTTP/1.1\r\nhost: a\r\n${forged}\r\n`)).toBe("HTTP/1.1 200");
+  expect(request(`\r\nGET /no HTTP/1.1\r\nhost: a\r\n${forged}\r\n`)).toBe("HTTP/1.1 403");
+  expect(request(`\r\nGET /yes HTTP/1.1\r\nhost: a\r\n${forged}\r\n`)).toBe("HTTP/1.1 200");
   expect(seen()).not.toContain("admin");
 });
 
@@ -60,19 +60,19 @@ test("a connection that passed through to a port of this host asks nothing more 
   const mesh = new MeshFixture({ localAddresses: ["10.0.0.2"] });
   const apps = app(
     mesh,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const services = [service({ ports: service().ports.map((one) => ({ ...one, port: 8080 })) })];
   mesh.swapServer({ workloads: [], endpoints: [], services, clusters: [] });
   const end = new TextEnd();
   end.attach(mesh.server.dialOut({ address: "10.0.0.2", port: 8080 }, end, "none"));
-  const ask = (): string => {
+  const request = (): string => {
     end.text = "";
     end.send("GET /no HTTP/1.1\r\nhost: elsewhere\r\n\r\n");
     settle(mesh);
     return end.text.slice(0, 12);
   };
-  expect([ask(), apps.length]).toEqual(["HTTP/1.1 200", 1]);
+  expect([request(), apps.length]).toEqual(["HTTP/1.1 200", 1]);
   mesh.swapServer({ ...serverWith({}), endpoints: [], services, clusters: [] });
-  expect(ask()).toBe("HTTP/1.1 404");
+  expect(request()).toBe("HTTP/1.1 404");
 });

@@ -53,7 +53,7 @@ function reached(document: string): readonly unknown[] {
     end.send("hello");
     mesh.clock.pass(50);
     const first = "192.0.2.99";
-    mesh.client.plane.hearNames([{ name: "a.example", places: [first], first }]);
+    mesh.client.plane.onNamesResolved([{ name: "a.example", positions: [first], first }]);
     mesh.clock.pass(50);
     expect(mesh.bugs).toEqual([]);
     return end.text;

@@ -1,7 +1,7 @@
 // What each form of a ServiceEntry lets a client reach in a mesh that knows nobody else: every case runs with it and without it.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
 
@@ -28,12 +28,12 @@ spec: ${spec}
   );
 
 /** What a program gets that dials THERE by itself, as it found the address in DNS. */
-function ask(mesh: DocumentMesh, port: number, host = "a.example"): string {
+function request(mesh: DocumentMesh, port: number, host = "a.example"): string {
   for (const address of [THERE, "192.0.2.7"])
     mesh.fabric.host(address).listen(port, (stream) => {
       const end = new TextEnd().attach(stream);
-      const answer = port === 80 ? answerEach(OK) : () => "hello";
-      end.onText = () => end.send((answer(end, 0) ?? "").replace("ok", address.slice(-2)));
+      const respond = port === 80 ? respondEach(OK) : () => "hello";
+      end.onText = () => end.send((respond(end, 0) ?? "").replace("ok", address.slice(-2)));
     });
   const client = mesh.dial(THERE, port);
   client.send(port === 80 ? `GET / HTTP/1.1\r\nhost: ${host}\r\n\r\n` : "hi");
@@ -47,7 +47,10 @@ const HTTP = "ports: [{ number: 80, name: http, protocol: HTTP }]";
 const TCP = "ports: [{ number: 5000, name: tcp, protocol: TCP }]";
 
 test("without an entry nothing outside is reached", () => {
-  expect([ask(meshOf(undefined), 80), ask(meshOf(undefined), 5000)]).toEqual(["502", "refused"]);
+  expect([request(meshOf(undefined), 80), request(meshOf(undefined), 5000)]).toEqual([
+    "502",
+    "refused",
+  ]);
 });
 
 test("HTTP without an address of its own is known by the Host", () => {
@@ -61,7 +64,7 @@ test("HTTP without an address of its own is known by the Host", () => {
     [`{ hosts: ["*-dev.example"], ${HTTP} }`, "a-prod.example", "502"],
     [`{ hosts: [a.example], ${TCP} }`, "a.example", "502"],
   ] as const)
-    expect([spec, host, ask(meshOf(spec), 80, host)]).toEqual([spec, host, expected]);
+    expect([spec, host, request(meshOf(spec), 80, host)]).toEqual([spec, host, expected]);
 });
 
 test("TCP without an address of its own takes its port, or the blocks that it names", () => {
@@ -73,9 +76,9 @@ test("TCP without an address of its own takes its port, or the blocks that it na
     [", addresses: [198.51.100.0/24]", "refused"],
   ] as const) {
     const spec = `{ hosts: [db.example], ${TCP}${addresses} }`;
-    expect([addresses, ask(meshOf(spec), 5000)]).toEqual([addresses, expected]);
+    expect([addresses, request(meshOf(spec), 5000)]).toEqual([addresses, expected]);
     const other = `{ hosts: [db.example], ${HTTP}${addresses} }`;
-    expect(ask(meshOf(other), 5000)).toBe("refused");
+    expect(request(meshOf(other), 5000)).toBe("refused");
   }
 });
 
@@ -105,8 +108,8 @@ spec: { hosts: [a.example], http: [{ route: [{ destination: { host: a.example } 
 `;
   const spec = `{ hosts: [a.example], ${HTTP} }`;
   const abort = ", fault: { abort: { httpStatus: 418, percentage: { value: 100 } } }";
-  expect(ask(meshOf(spec, rule("")), 80)).toBe("200");
-  expect(ask(meshOf(spec, rule(abort)), 80)).toBe("418");
+  expect(request(meshOf(spec, rule("")), 80)).toBe("200");
+  expect(request(meshOf(spec, rule(abort)), 80)).toBe("418");
 });
 
 test("a route leads to a wildcard's entry by its own name", () => {
@@ -119,13 +122,13 @@ spec:
   http: [{ match: [{ uri: { prefix: / } }], route: [{ destination: { host: "${host}" } }] }]
 `;
   const spec = `{ hosts: ["*.example"], ${HTTP} }`;
-  expect(ask(meshOf(spec, rule("*.example")), 80)).toBe("200");
-  expect(ask(meshOf(spec, rule("*.other")), 80)).toBe("503");
+  expect(request(meshOf(spec, rule("*.example")), 80)).toBe("200");
+  expect(request(meshOf(spec, rule("*.other")), 80)).toBe("503");
 });
 
 test("STATIC without endpoints, and an entry without ports, are known and lead nowhere", () => {
-  expect(ask(meshOf(`{ hosts: ["*.example"], ${HTTP}, resolution: STATIC }`), 80)).toBe("503");
-  expect(ask(meshOf("{ hosts: [a.example], location: MESH_EXTERNAL }"), 80)).toBe("502");
+  expect(request(meshOf(`{ hosts: ["*.example"], ${HTTP}, resolution: STATIC }`), 80)).toBe("503");
+  expect(request(meshOf("{ hosts: [a.example], location: MESH_EXTERNAL }"), 80)).toBe("502");
 });
 
 test("PASSTHROUGH leads to the address that was dialled, and to an endpoint where that is a virtual one", () => {
@@ -171,11 +174,11 @@ test("DYNAMIC_DNS leads to the name that is asked for, wherever the client was g
       mesh.fabric.host(address).listen(port, () => seen.push(address));
     mesh.dial(THERE, port).send(request);
     mesh.clock.pass(100);
-    const asked = [...mesh.client.usedNames];
-    mesh.client.plane.hearNames([{ name, places: ["192.0.2.7"], first: "192.0.2.7" }]);
+    const lookups = [...mesh.client.usedNames];
+    mesh.client.plane.onNamesResolved([{ name, positions: ["192.0.2.7"], first: "192.0.2.7" }]);
     mesh.clock.pass(100);
     expect(mesh.bugs).toEqual([]);
-    return { asked, seen };
+    return { asked: lookups, seen };
   };
   const get = (host: string): string => `GET / HTTP/1.1\r\nhost: ${host}\r\n\r\n`;
   const found = { asked: ["a.example"], seen: ["192.0.2.7"] };

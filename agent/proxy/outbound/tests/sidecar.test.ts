@@ -1,7 +1,7 @@
 // What a Sidecar, and `exportTo` of a ServiceEntry, let workload `client` see and reach.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 
 /** A route shows that the service is known; the app behind it, that something is reached at all. */
@@ -18,15 +18,15 @@ metadata: { name: ${namespace}, namespace: ${namespace} }
 spec: ${spec}
 `;
 
-function ask(mesh: DocumentMesh, host = "server", port = 80): string {
+function request(mesh: DocumentMesh, host = "server", port = 80): string {
   for (const [address, at] of [
     ["10.0.0.2", 8080],
     ["192.0.2.1", 80],
   ] as const)
     mesh.fabric.host(address).listen(at, (stream) => {
       const end = new TextEnd().attach(stream);
-      const answer = answerEach(OK);
-      end.onText = () => end.send(answer(end, 0) ?? "");
+      const respond = respondEach(OK);
+      end.onText = () => end.send(respond(end, 0) ?? "");
     });
   const client = mesh.dial(host, port);
   client.send(`GET / HTTP/1.1\r\nhost: ${host}\r\n\r\n`);
@@ -57,7 +57,7 @@ test("a workload sees what its Sidecar imports; the rest passes without routes, 
     // No egress: all that is exported.
     [sidecar("{ outboundTrafficPolicy: { mode: REGISTRY_ONLY } }"), "299"],
   ] as const)
-    expect([document, ask(new DocumentMesh(ROUTE + document))]).toEqual([document, expected]);
+    expect([document, request(new DocumentMesh(ROUTE + document))]).toEqual([document, expected]);
 });
 
 test("the most specific Sidecar holds: by labels, for the namespace, for the mesh", () => {
@@ -67,23 +67,25 @@ test("the most specific Sidecar holds: by labels, for the namespace, for the mes
       `{ workloadSelector: { labels: { app: ${app} } }, egress: [{ hosts: ["./*"] }] }`,
     ).replace("name: default,", `name: ${app},`);
   const mesh = sidecar(none, "istio-system");
-  expect(ask(new DocumentMesh(ROUTE + mesh))).toBe("200");
-  expect(ask(new DocumentMesh(ROUTE + mesh + only('"./*"')))).toBe("299");
-  expect(ask(new DocumentMesh(ROUTE + sidecar(none) + by("client")))).toBe("299");
-  expect(ask(new DocumentMesh(ROUTE + sidecar(none) + by("other")))).toBe("200");
-  expect(ask(new DocumentMesh(ROUTE + sidecar(none, "shop")))).toBe("299");
+  expect(request(new DocumentMesh(ROUTE + mesh))).toBe("200");
+  expect(request(new DocumentMesh(ROUTE + mesh + only('"./*"')))).toBe("299");
+  expect(request(new DocumentMesh(ROUTE + sidecar(none) + by("client")))).toBe("299");
+  expect(request(new DocumentMesh(ROUTE + sidecar(none) + by("other")))).toBe("200");
+  expect(request(new DocumentMesh(ROUTE + sidecar(none, "shop")))).toBe("299");
 });
 
 test("an entry with a port is for that port alone, and on it the others are not", () => {
   const egress = (port: number): string =>
     sidecar(`{ egress: [{ port: { number: ${port} }, hosts: ["~/*"] }, { hosts: ["./*"] }] }`);
-  expect(ask(new DocumentMesh(ROUTE + egress(80)))).toBe("200");
-  expect(ask(new DocumentMesh(ROUTE + egress(81)))).toBe("299");
+  expect(request(new DocumentMesh(ROUTE + egress(80)))).toBe("200");
+  expect(request(new DocumentMesh(ROUTE + egress(81)))).toBe("299");
 });
 
 test("by the address of an endpoint a service is not reached that is not seen, where only what is seen may be", () => {
-  expect(ask(new DocumentMesh(ROUTE + only('"./*"', SHUT)), "10.0.0.2", 8080)).toBe("200");
-  expect(ask(new DocumentMesh(ROUTE + only('"shop/*"', SHUT)), "10.0.0.2", 8080)).toBe("refused");
+  expect(request(new DocumentMesh(ROUTE + only('"./*"', SHUT)), "10.0.0.2", 8080)).toBe("200");
+  expect(request(new DocumentMesh(ROUTE + only('"shop/*"', SHUT)), "10.0.0.2", 8080)).toBe(
+    "refused",
+  );
 });
 
 test("exportTo: callers of other namespaces do not know the service, and reach its host as if there were no entry", () => {
@@ -110,8 +112,8 @@ spec:
     // Its name is answered by the resolvers where nobody here sees it.
     const named = view?.tables.resolveName("a.example");
     expect([exportTo, named !== "not_ours"]).toEqual([exportTo, isSeen]);
-    if (isSeen) expect(ask(mesh, "a.example")).toBe("299");
-    else expect(ask(mesh, "192.0.2.1")).toBe("200");
+    if (isSeen) expect(request(mesh, "a.example")).toBe("299");
+    else expect(request(mesh, "192.0.2.1")).toBe("200");
   }
 });
 
@@ -132,7 +134,7 @@ ${only('"~/*"')}`);
   mesh.clock.pass(50);
   expect(mesh.client.usedNames).toEqual(["a.example"]);
   const first = "192.0.2.99";
-  mesh.client.plane.hearNames([{ name: "a.example", places: [first], first }]);
+  mesh.client.plane.onNamesResolved([{ name: "a.example", positions: [first], first }]);
   mesh.clock.pass(50);
   expect(client.text).toBe("real");
 });
@@ -141,12 +143,12 @@ test("ingress: a port leads to where the app listens, and may be one that no ser
   const reached = (ingress: string, port = 8080): string => {
     const mesh = new DocumentMesh(ingress === "" ? "" : sidecar(`{ ingress: [${ingress}] }`));
     const seen: string[] = [];
-    const places = [
+    const listeners = [
       ["10.0.0.2", 8080],
       ["10.0.0.2", 10_000],
       ["unix:///run/app.sock", 0],
     ] as const;
-    for (const [address, at] of places)
+    for (const [address, at] of listeners)
       mesh.fabric.host("10.0.0.2").listen(
         at,
         (stream) => {
@@ -180,7 +182,7 @@ kind: AuthorizationPolicy
 metadata: { name: no-admin, namespace: default }
 spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/admin] } }] }] }
 `;
-  const answerOf = (port: string): string => {
+  const statusOf = (port: string): string => {
     const mesh = new DocumentMesh(
       `${sidecar(`{ ingress: [{ port: { number: 9999${port} }, defaultEndpoint: "127.0.0.1:9999" }] }`)}${DENY}`,
     );
@@ -192,7 +194,7 @@ spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/admin] } }] }] }
     return end.text.slice(9, 12) || "cut";
   };
   const ports = ["", ", protocol: HTTP", ", protocol: TCP", ", name: tcp"];
-  expect(ports.map(answerOf)).toEqual(["403", "403", "cut", "cut"]);
+  expect(ports.map(statusOf)).toEqual(["403", "403", "cut", "cut"]);
 });
 
 /** Two services of HTTP on port 80 and one of TCP, each with a server that says its name. */
@@ -264,8 +266,8 @@ test("captureMode NONE: by their own addresses these services are reached withou
     sidecar(
       `{ egress: [{ captureMode: ${mode}, port: { number: 80, protocol: HTTP }, hosts: ["./*"] }] }`,
     );
-  expect(ask(new DocumentMesh(ROUTE + egress("IPTABLES")))).toBe("299");
-  expect(ask(new DocumentMesh(ROUTE + egress("NONE")))).toBe("200");
+  expect(request(new DocumentMesh(ROUTE + egress("IPTABLES")))).toBe("299");
+  expect(request(new DocumentMesh(ROUTE + egress("NONE")))).toBe("200");
 });
 
 test("ingress: with bind, defaultEndpoint is for calls to that address alone", () => {

@@ -110,11 +110,11 @@ describe("opaque connections", () => {
         return dial(target, handler);
       };
       const caller = new TextEnd();
-      const [near, far] = network.accept(caller, { address: "192.0.2.7" });
-      Object.assign(near, { peerPort: 40_000 });
+      const [local, remote] = network.accept(caller, { address: "192.0.2.7" });
+      Object.assign(local, { peerPort: 40_000 });
       const original = { address: "10.0.0.2", port: 8080 };
-      plane.acceptInbound(near, isOwn ? { ...original, isOwn } : original);
-      caller.attach(far).send("hello");
+      plane.acceptInbound(local, isOwn ? { ...original, isOwn } : original);
+      caller.attach(remote).send("hello");
       settle(mesh);
       expect(caller.text).toBe("hello");
       expect(ports).toEqual([isOwn ? 1_024 + 8_256 : 40_000]);
@@ -254,7 +254,7 @@ describe("an end that nobody said", () => {
     expect(apps[0]?.text).toBe("question");
     const forge = (towards: "client" | "server"): void => {
       if (towards === "client") under?.endWrite();
-      else under?.suffer({ is: "peer_ends" });
+      else under?.inject({ is: "peer_ends" });
       settle(mesh);
     };
     return { mesh, client, app: apps[0] as TextEnd, forge };
@@ -351,18 +351,18 @@ describe("detection", () => {
 
   test("a request line that takes seconds is HTTP; one that never ends is the app's to judge", () => {
     const mesh = meshOf("auto");
-    const heard: string[] = [];
+    const received: string[] = [];
     app(mesh, (end) => {
-      end.onText = () => heard.push(end.text);
+      end.onText = () => received.push(end.text);
     });
     const [slow, stuck] = [dial(mesh), dial(mesh)];
     for (const client of [slow, stuck]) client.send(`GET /${"a".repeat(2_000)}`);
     settle(mesh, 5_000);
     slow.send(" HTTP/1.1\r\nhost: a\r\n\r\n");
     settle(mesh);
-    expect(heard.map((text) => text.includes("x-request-id"))).toEqual([true]);
+    expect(received.map((text) => text.includes("x-request-id"))).toEqual([true]);
     settle(mesh, 6_000);
-    expect(heard[1]).toBe(`GET /${"a".repeat(2_000)}`);
+    expect(received[1]).toBe(`GET /${"a".repeat(2_000)}`);
   });
 
   test("a client that waits for the server is carried opaque after detectTimeoutMs, once", () => {
@@ -380,10 +380,10 @@ describe("detection", () => {
 
   test("a client that is silent at a server that is too teaches nobody that the port is opaque", () => {
     const mesh = meshOf("auto");
-    let heard = "";
+    let received = "";
     app(mesh, (end) => {
       end.onText = () => {
-        heard = end.text;
+        received = end.text;
       };
     });
     dial(mesh);
@@ -392,16 +392,16 @@ describe("detection", () => {
     settle(mesh, 20);
     late.send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
     settle(mesh);
-    expect(heard).toContain("x-request-id");
+    expect(received).toContain("x-request-id");
   });
 
   test("a port that is taken for one whose server speaks first is looked at again once a client does", () => {
     const mesh = meshOf("auto");
     let speaksFirst = true;
-    const heard: string[] = [];
+    const received: string[] = [];
     app(mesh, (end) => {
       if (speaksFirst) end.send("220 ready\r\n");
-      else end.onText = () => heard.push(end.text);
+      else end.onText = () => received.push(end.text);
     });
     dial(mesh);
     settle(mesh, 1_100);
@@ -411,8 +411,8 @@ describe("detection", () => {
       dial(mesh).send(get);
       settle(mesh);
     }
-    expect(heard[0]).toBe(get);
-    expect(heard[1]).toContain("x-request-id");
+    expect(received[0]).toBe(get);
+    expect(received[1]).toContain("x-request-id");
   });
 });
 
@@ -421,16 +421,16 @@ describe("strangers", () => {
     const mesh = new MeshFixture();
     const outside = mesh.fabric.host("9.9.9.9");
     outside.listen(22, (stream) => echo(new TextEnd().attach(stream)));
-    const dialStranger = () => {
+    const dialUnknown = () => {
       const end = new TextEnd();
       end.attach(mesh.client.dialOut({ address: "9.9.9.9", port: 22 }, end));
       end.send("ssh");
       settle(mesh);
       return end;
     };
-    expect(dialStranger().text).toBe("ssh");
+    expect(dialUnknown().text).toBe("ssh");
     mesh.swapClient({ outboundPolicy: "registry_only" });
-    expect(dialStranger().closed?.is).toBe("failed");
+    expect(dialUnknown().closed?.is).toBe("failed");
   });
 
   test("a Host that names one of ours is routed, another passes through as HTTP", () => {
@@ -443,7 +443,7 @@ describe("strangers", () => {
       const end = new TextEnd().attach(stream);
       end.onText = () => end.send("HTTP/1.1 200 OK\r\ncontent-length: 7\r\n\r\noutside");
     });
-    for (const [host, answer] of [
+    for (const [host, body] of [
       ["server.default", "mesh"],
       ["example.com", "outside"],
     ]) {
@@ -451,7 +451,7 @@ describe("strangers", () => {
       end.attach(mesh.client.dialOut({ address: "9.9.9.9", port: 80 }, end));
       end.send(`GET / HTTP/1.1\r\nhost: ${host}\r\n\r\n`);
       settle(mesh);
-      expect(end.text).toEndWith(answer ?? "");
+      expect(end.text).toEndWith(body ?? "");
     }
     const requests = (name: string) =>
       mesh.client.count("istio_requests_total", { destination_service_name: name });
@@ -465,9 +465,9 @@ describe("strangers", () => {
       identityOf: () => "spiffe://mesh/ns/default/sa/server",
       accept: (stream) => identities.push(stream.mesh?.identity),
     });
-    for (const who of ["none", 0] as const) {
+    for (const caller of ["none", 0] as const) {
       const end = new TextEnd();
-      end.attach(mesh.client.dialOut(TO, end, who));
+      end.attach(mesh.client.dialOut(TO, end, caller));
       end.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
       settle(mesh);
     }

@@ -69,13 +69,13 @@ function meshOf(port: ServicePort, options: FixtureOptions = {}, changes: Partia
   const inbound = serverWorkload().ports.map((one) => ({ ...one, protocol: "tcp" as const }));
   mesh.swapServer({ workloads: [serverWorkload({ ports: inbound })] });
   const ends: TextEnd[] = [];
-  const answer = (word: string) => (stream: Parameters<TextEnd["attach"]>[0]) => {
+  const respondWith = (word: string) => (stream: Parameters<TextEnd["attach"]>[0]) => {
     const end = new TextEnd().attach(stream);
     ends.push(end);
     end.onText = () => end.stream?.write(new TextEncoder().encode(word), 0, word.length);
   };
-  mesh.server.network.listen(8080, answer("1"));
-  mesh.fabric.host(OTHERS).listen(8080, answer("2"));
+  mesh.server.network.listen(8080, respondWith("1"));
+  mesh.fabric.host(OTHERS).listen(8080, respondWith("2"));
   const dial = (where = TO): TextEnd => {
     const end = new TextEnd();
     return end.attach(mesh.client.dialOut(where, end));
@@ -84,7 +84,7 @@ function meshOf(port: ServicePort, options: FixtureOptions = {}, changes: Partia
     mesh.clock.pass(ms);
     expect(mesh.bugs).toEqual([]);
   };
-  const say = (bytes: number[], where = TO): TextEnd => {
+  const send = (bytes: number[], where = TO): TextEnd => {
     const client = dial(where);
     client.send(Uint8Array.from(bytes));
     settle();
@@ -92,7 +92,7 @@ function meshOf(port: ServicePort, options: FixtureOptions = {}, changes: Partia
   };
   const refusals = (reason: string): number =>
     mesh.client.count("ironmesh_connections_refused_total", { reason });
-  return { mesh, ends, dial, settle, say, swap, refusals };
+  return { mesh, ends, dial, settle, send, swap, refusals };
 }
 
 const TWO = [
@@ -102,9 +102,9 @@ const TWO = [
 
 describe("a ClientHello", () => {
   test("is sent where its server name is routed, and told in log and metrics", () => {
-    const { mesh, say } = meshOf(tlsPort(TWO));
-    const first = say(helloFor("a.example"));
-    const second = say(helloFor("Deep.Down.B.Example"));
+    const { mesh, send } = meshOf(tlsPort(TWO));
+    const first = send(helloFor("a.example"));
+    const second = send(helloFor("Deep.Down.B.Example"));
     expect([first.text, second.text]).toEqual(["1", "2"]);
     for (const client of [first, second]) client.stream?.reset();
     mesh.clock.pass(100);
@@ -146,18 +146,18 @@ describe("a ClientHello", () => {
   });
 
   test("is shared out by weight", () => {
-    const { say } = meshOf(tlsPort([routed("r", ["a.example"], to(0, 25), to(1, 75))]));
-    const answers = Array.from({ length: 60 }, () => say(helloFor("a.example")).text);
-    const firsts = answers.filter((text) => text === "1").length;
+    const { send } = meshOf(tlsPort([routed("r", ["a.example"], to(0, 25), to(1, 75))]));
+    const responses = Array.from({ length: 60 }, () => send(helloFor("a.example")).text);
+    const firsts = responses.filter((text) => text === "1").length;
     expect(firsts).toBeGreaterThan(5);
     expect(firsts).toBeLessThan(30);
-    expect(answers.filter((text) => text === "2").length).toBe(60 - firsts);
+    expect(responses.filter((text) => text === "2").length).toBe(60 - firsts);
   });
 
   test("that no route is for is refused, and the refusal names it", () => {
-    const { mesh, say, ends, refusals } = meshOf(tlsPort(TWO));
+    const { mesh, send, ends, refusals } = meshOf(tlsPort(TWO));
     for (const name of ["b.example", "xb.example", "a.example.org", undefined])
-      expect(say(helloFor(name)).closed).toEqual({ is: "failed", code: "ECONNRESET" });
+      expect(send(helloFor(name)).closed).toEqual({ is: "failed", code: "ECONNRESET" });
     expect(ends).toEqual([]);
     expect(refusals("no_route")).toBe(4);
     expect(mesh.client.refusals.map(({ by, serverName }) => [by, serverName])).toEqual([
@@ -170,16 +170,16 @@ describe("a ClientHello", () => {
   });
 
   test("without a name is taken by a route for all", () => {
-    const { say } = meshOf(tlsPort([...TWO, routed("rest", ["*"], to(1))]));
-    expect(say(helloFor()).text).toBe("2");
-    expect(say(helloFor("a.example")).text).toBe("1");
+    const { send } = meshOf(tlsPort([...TWO, routed("rest", ["*"], to(1))]));
+    expect(send(helloFor()).text).toBe("2");
+    expect(send(helloFor("a.example")).text).toBe("1");
   });
 
   test("whose route has nobody left is refused", () => {
-    const { say, refusals } = meshOf(tlsPort(TWO), {}, { clusters: [cluster({ endpoints: [] })] });
-    expect(say(helloFor("a.example")).closed?.is).toBe("failed");
+    const { send, refusals } = meshOf(tlsPort(TWO), {}, { clusters: [cluster({ endpoints: [] })] });
+    expect(send(helloFor("a.example")).closed?.is).toBe("failed");
     expect(refusals("no_healthy_upstream")).toBe(1);
-    expect(say(helloFor("x.b.example")).closed?.is).toBe("failed");
+    expect(send(helloFor("x.b.example")).closed?.is).toBe("failed");
     expect(refusals("no_route")).toBe(1);
   });
 
@@ -205,10 +205,10 @@ describe("where a route hangs on the name", () => {
     ),
     "a hello that is too long": record([1, 1, 0, 0, 3, 3]),
   };
-  for (const [what, bytes] of Object.entries(CASES))
-    test(`${what} is refused at once`, () => {
-      const { say, refusals, mesh, ends } = meshOf(tlsPort(TWO));
-      expect(say(bytes).closed).toEqual({ is: "failed", code: "ECONNRESET" });
+  for (const [name, bytes] of Object.entries(CASES))
+    test(`${name} is refused at once`, () => {
+      const { send, refusals, mesh, ends } = meshOf(tlsPort(TWO));
+      expect(send(bytes).closed).toEqual({ is: "failed", code: "ECONNRESET" });
       expect(refusals("not_tls")).toBe(1);
       expect(mesh.client.plane.openConnections).toBe(0);
       expect(ends).toEqual([]);
@@ -253,8 +253,8 @@ describe("where a route hangs on the name", () => {
 
 describe("a port of TLS without routes by name", () => {
   test("carries what is TLS, and says in the log whom it wanted", () => {
-    const { mesh, say, settle } = meshOf(tlsPort());
-    const client = say(helloFor("whoever.example"));
+    const { mesh, send, settle } = meshOf(tlsPort());
+    const client = send(helloFor("whoever.example"));
     expect(client.text).toBe("1");
     client.stream?.reset();
     settle();
@@ -265,9 +265,9 @@ describe("a port of TLS without routes by name", () => {
   });
 
   test("carries what is none as it comes, without delay", () => {
-    const { say } = meshOf(tlsPort());
-    expect(say([0, 0, 0, 8, 4, 210, 22, 47]).text).toBe("1");
-    expect(say(helloFor("a.example").slice(0, 12)).text).toBe("");
+    const { send } = meshOf(tlsPort());
+    expect(send([0, 0, 0, 8, 4, 210, 22, 47]).text).toBe("1");
+    expect(send(helloFor("a.example").slice(0, 12)).text).toBe("");
   });
 
   test("waits once for a client that lets the server speak first", () => {
@@ -288,18 +288,18 @@ describe("a port of TLS without routes by name", () => {
 });
 
 describe("an address that the mesh does not know", () => {
-  const AWAY = { address: "10.0.0.3", port: 443 };
-  const STRANGER = { endpoints: [endpoint(0)], clusters: [cluster()] };
-  const away = (mesh: MeshFixture): void =>
+  const EXTERNAL = { address: "10.0.0.3", port: 443 };
+  const MESH_ONLY = { endpoints: [endpoint(0)], clusters: [cluster()] };
+  const listenExternally = (mesh: MeshFixture): void =>
     mesh.fabric.host("10.0.0.3").listen(443, (stream) => {
       const end = new TextEnd().attach(stream);
       end.onText = () => end.stream?.write(Uint8Array.of(51), 0, 1);
     });
 
   test("leads to the service that the client asks for by name", () => {
-    const { mesh, say, settle } = meshOf(tlsPort(), {}, STRANGER);
-    away(mesh);
-    const client = say(helloFor("server.default"), AWAY);
+    const { mesh, send, settle } = meshOf(tlsPort(), {}, MESH_ONLY);
+    listenExternally(mesh);
+    const client = send(helloFor("server.default"), EXTERNAL);
     expect(client.text).toBe("1");
     client.stream?.reset();
     settle();
@@ -311,12 +311,12 @@ describe("an address that the mesh does not know", () => {
   });
 
   test("is where everything else goes under ALLOW_ANY, TLS or not", () => {
-    const { mesh, say, settle } = meshOf(tlsPort(TWO), {}, STRANGER);
-    away(mesh);
-    const client = say(helloFor("elsewhere.example"), AWAY);
+    const { mesh, send, settle } = meshOf(tlsPort(TWO), {}, MESH_ONLY);
+    listenExternally(mesh);
+    const client = send(helloFor("elsewhere.example"), EXTERNAL);
     expect(client.text).toBe("3");
-    expect(say(helloFor(), AWAY).text).toBe("3");
-    expect(say([1, 2, 3], AWAY).text).toBe("3");
+    expect(send(helloFor(), EXTERNAL).text).toBe("3");
+    expect(send([1, 2, 3], EXTERNAL).text).toBe("3");
     client.stream?.reset();
     settle();
     expect(mesh.client.records()[0]).toMatchObject({
@@ -326,23 +326,23 @@ describe("an address that the mesh does not know", () => {
   });
 
   test("is refused under REGISTRY_ONLY unless the name is one of the mesh", () => {
-    const only = { ...STRANGER, outboundPolicy: "registry_only" as const };
-    const { mesh, say, dial, settle, refusals } = meshOf(tlsPort(), {}, only);
-    away(mesh);
-    expect(say(helloFor("server"), AWAY).text).toBe("1");
-    expect(say(helloFor("elsewhere.example"), AWAY).closed?.is).toBe("failed");
-    expect(say(helloFor(), AWAY).closed?.is).toBe("failed");
+    const only = { ...MESH_ONLY, outboundPolicy: "registry_only" as const };
+    const { mesh, send, dial, settle, refusals } = meshOf(tlsPort(), {}, only);
+    listenExternally(mesh);
+    expect(send(helloFor("server"), EXTERNAL).text).toBe("1");
+    expect(send(helloFor("elsewhere.example"), EXTERNAL).closed?.is).toBe("failed");
+    expect(send(helloFor(), EXTERNAL).closed?.is).toBe("failed");
     expect(refusals("no_route")).toBe(2);
-    expect(say([1, 2, 3], AWAY).closed?.is).toBe("failed");
+    expect(send([1, 2, 3], EXTERNAL).closed?.is).toBe("failed");
     expect(refusals("not_tls")).toBe(1);
-    dial(AWAY);
+    dial(EXTERNAL);
     settle(10_500);
     expect(refusals("hello_timeout")).toBe(1);
   });
 });
 
 describe("services that are known by their server name alone", () => {
-  const AWAY = { address: "10.0.0.9", port: 443 };
+  const EXTERNAL = { address: "10.0.0.9", port: 443 };
   const ELSEWHERE = { address: "10.0.0.8", port: 443 };
   const named = (host: string, cluster: number): Partial<Snapshot["services"][number]> => ({
     host,
@@ -393,11 +393,11 @@ describe("services that are known by their server name alone", () => {
   };
 
   test("are where the client was going, and counted and logged as themselves", () => {
-    const { mesh, say, settle, ends } = byName("registry_only");
-    const client = say(helloFor("x.wild.example"), AWAY);
+    const { mesh, send, settle, ends } = byName("registry_only");
+    const client = send(helloFor("x.wild.example"), EXTERNAL);
     expect(client.text).toBe("9");
-    expect(say(helloFor("y.wild.example"), ELSEWHERE).text).toBe("8");
-    expect(say(helloFor("x.deep.wild.example"), AWAY).text).toBe("2");
+    expect(send(helloFor("y.wild.example"), ELSEWHERE).text).toBe("8");
+    expect(send(helloFor("x.deep.wild.example"), EXTERNAL).text).toBe("2");
     expect(ends).toHaveLength(1);
     client.stream?.reset();
     settle();
@@ -411,18 +411,18 @@ describe("services that are known by their server name alone", () => {
   });
 
   test("open what REGISTRY_ONLY shuts, by name and by nothing else", () => {
-    const { say, refusals } = byName("registry_only");
+    const { send, refusals } = byName("registry_only");
     for (const name of ["wild.example", "xwild.example", "x.other.example", undefined])
-      expect(say(helloFor(name), AWAY).closed?.is).toBe("failed");
+      expect(send(helloFor(name), EXTERNAL).closed?.is).toBe("failed");
     expect(refusals("no_route")).toBe(4);
-    expect(say([1, 2, 3], AWAY).closed?.is).toBe("failed");
+    expect(send([1, 2, 3], EXTERNAL).closed?.is).toBe("failed");
     // Another port than the one that is declared.
-    expect(say(helloFor("x.wild.example"), { ...AWAY, port: 444 }).closed?.is).toBe("failed");
+    expect(send(helloFor("x.wild.example"), { ...EXTERNAL, port: 444 }).closed?.is).toBe("failed");
   });
 
   test("under ALLOW_ANY others go where they were going as nobody's", () => {
-    const { mesh, say, settle } = byName("allow_any");
-    const client = say(helloFor("x.other.example"), AWAY);
+    const { mesh, send, settle } = byName("allow_any");
+    const client = send(helloFor("x.other.example"), EXTERNAL);
     expect(client.text).toBe("9");
     client.stream?.reset();
     settle();
@@ -430,23 +430,23 @@ describe("services that are known by their server name alone", () => {
   });
 
   test("share their limits over all addresses, and let go of them", () => {
-    const { mesh, say, settle, refusals, swap } = byName("registry_only");
-    const first = say(helloFor("one.wild.example"), AWAY);
+    const { mesh, send, settle, refusals, swap } = byName("registry_only");
+    const first = send(helloFor("one.wild.example"), EXTERNAL);
     expect(first.text).toBe("9");
-    expect(say(helloFor("one.wild.example"), ELSEWHERE).closed?.is).toBe("failed");
+    expect(send(helloFor("one.wild.example"), ELSEWHERE).closed?.is).toBe("failed");
     expect(refusals("overflow")).toBe(1);
     swap([tlsPort()]); // the same again: what is open lives on
     expect(mesh.client.slots.read(20)).toBe(1);
     first.stream?.reset();
     settle();
     expect(mesh.client.slots.read(20)).toBe(0);
-    expect(say(helloFor("one.wild.example"), ELSEWHERE).text).toBe("8");
+    expect(send(helloFor("one.wild.example"), ELSEWHERE).text).toBe("8");
   });
 
   test("are never looked for at the mesh's own addresses", () => {
-    const { say, refusals } = byName("allow_any");
+    const { send, refusals } = byName("allow_any");
     const virtual = { address: "240.240.9.9", port: 443 };
-    expect(say(helloFor("one.wild.example"), virtual).closed?.is).toBe("failed");
+    expect(send(helloFor("one.wild.example"), virtual).closed?.is).toBe("failed");
     expect(refusals("no_service")).toBe(1);
   });
 });
@@ -490,11 +490,11 @@ describe("connection.sni, where the app terminates TLS", () => {
   };
 
   test("admits by ALLOW whom the client asks for, over the mesh and in plaintext", () => {
-    const { say, arrive, mesh } = admitting({ deny: [], allow: rule(["*.example"]) });
-    expect(say(helloFor("a.example")).text).toBe("1");
+    const { send, arrive, mesh } = admitting({ deny: [], allow: rule(["*.example"]) });
+    expect(send(helloFor("a.example")).text).toBe("1");
     expect(arrive(helloFor("a.example")).text).toBe("1");
     for (const bytes of [helloFor("a.test"), helloFor()]) {
-      expect(say(bytes).closed?.is).toBe("failed");
+      expect(send(bytes).closed?.is).toBe("failed");
       expect(arrive(bytes).closed?.is).toBe("failed");
     }
     const denied = mesh.server.refusals.map(({ by, cause, serverName }) => [by, cause, serverName]);

@@ -1,7 +1,7 @@
 // Rules for one name below a wildcard's ServiceEntry: they hold for calls of that name, and other names go where they went before.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
 
@@ -38,7 +38,7 @@ function reached(mesh: DocumentMesh, name: string, port = 80, at = THERE): strin
     mesh.fabric.host(address).listen(port, (stream) => {
       seen.push(address);
       const end = new TextEnd().attach(stream);
-      end.onText = () => end.send((port === 80 ? answerEach(OK)(end, 0) : "hi") ?? "");
+      end.onText = () => end.send((port === 80 ? respondEach(OK)(end, 0) : "hi") ?? "");
     });
   const client = mesh.dial(at, port);
   client.send(
@@ -46,8 +46,8 @@ function reached(mesh: DocumentMesh, name: string, port = 80, at = THERE): strin
   );
   mesh.clock.pass(100);
   const names = [...mesh.client.usedNames];
-  mesh.client.plane.hearNames(
-    names.map((one) => ({ name: one, places: [ENDPOINT], first: ENDPOINT })),
+  mesh.client.plane.onNamesResolved(
+    names.map((one) => ({ name: one, positions: [ENDPOINT], first: ENDPOINT })),
   );
   mesh.clock.pass(100);
   expect(mesh.bugs).toEqual([]);
@@ -76,9 +76,9 @@ test("the rules hold for that name alone, whatever the wildcard's resolution is"
         const tls = `tls: [{ match: [{ sniHosts: [${host}] }], ${route} }]`;
         const rule = virtualService(host, `http: [{ ${route} }], ${tls}`);
         const mesh = new DocumentMesh(wildcard(resolution) + other + rule);
-        const asked = port === 80 ? name : name.toLowerCase().replace(":80", "");
+        const requested = port === 80 ? name : name.toLowerCase().replace(":80", "");
         expect(problemsOf(mesh)).toEqual([]);
-        expect([resolution, host, name, port, reached(mesh, asked, port)]).toEqual([
+        expect([resolution, host, name, port, reached(mesh, requested, port)]).toEqual([
           ...[resolution, host, name, port],
           isMeant ? OTHER : usual,
         ]);
@@ -115,10 +115,10 @@ test("they hold where the wildcard is dialled by its addresses, or at a port of 
     const port = "port: { number: 80, name: http, protocol: HTTP }";
     const sidecar = `{ egress: [{ ${port}, bind: 127.0.0.9, hosts: ${hosts} }, { hosts: ["*/*"] }] }`;
     const text = wildcard(STATIC) + rule + document("Sidecar", "own", sidecar);
-    const ask = (name: string) => reached(new DocumentMesh(text), name, 80, "127.0.0.9");
+    const reach = (name: string) => reached(new DocumentMesh(text), name, 80, "127.0.0.9");
     // One service alone is meant by any Host.
     const unknown = hosts.includes("server") ? "404" : ENDPOINT;
-    expect([hosts, ask("a.example"), ask("b.example"), ask("127.0.0.9")]).toEqual([
+    expect([hosts, reach("a.example"), reach("b.example"), reach("127.0.0.9")]).toEqual([
       ...[hosts, OTHER, ENDPOINT, unknown],
     ]);
   }
@@ -150,9 +150,9 @@ test("a DestinationRule for that name holds, too, and leaves the wildcard's HTTP
     "a.example",
     `http: [{ route: ${to("a.example", ", subset: some")} }]`,
   );
-  const ask = (text: string): string => reached(new DocumentMesh(text), "a.example");
-  expect(ask(wildcard(STATIC) + subsets("v2") + rule)).toBe(ENDPOINT);
-  expect(ask(wildcard(STATIC) + subsets("v1") + rule)).toBe("503");
+  const reach = (text: string): string => reached(new DocumentMesh(text), "a.example");
+  expect(reach(wildcard(STATIC) + subsets("v2") + rule)).toBe(ENDPOINT);
+  expect(reach(wildcard(STATIC) + subsets("v1") + rule)).toBe("503");
   const attached = `---
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
@@ -161,8 +161,8 @@ spec:
   parentRefs: [{ group: networking.istio.io, kind: ServiceEntry, name: wild }]
   rules: [{ filters: [{ type: RequestRedirect, requestRedirect: { statusCode: 302 } }] }]
 `;
-  expect(ask(wildcard(STATIC) + attached)).toBe("302");
-  expect(ask(wildcard(STATIC) + attached + subsets("v2"))).toBe("302");
+  expect(reach(wildcard(STATIC) + attached)).toBe("302");
+  expect(reach(wildcard(STATIC) + attached + subsets("v2"))).toBe("302");
 });
 
 test("a name below a wildcard that workloads of the mesh serve leads to their agents", () => {

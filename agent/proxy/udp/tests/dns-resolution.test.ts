@@ -30,10 +30,12 @@ function start() {
     mesh.client.plane.view?.snapshot.services.filter(({ host }) => host === "dns.example") ?? [];
   const to = { address: service?.vip4 ?? "", port: 53 };
   return {
-    say: (text: string) =>
+    send: (text: string) =>
       udp.takeOutbound(captured({ address: "127.0.0.1", port: 5_000 }, to, text), 15_101, 0),
-    hear: (...places: string[]) =>
-      mesh.client.plane.hearNames([{ name: "dns.example", places, first: places[0] }]),
+    resolveTo: (...addresses: string[]) =>
+      mesh.client.plane.onNamesResolved([
+        { name: "dns.example", positions: addresses, first: addresses[0] },
+      ]),
     sent: () =>
       cable.sent.map(({ path, bytes }) => [path.split(">")[1], new TextDecoder().decode(bytes)]),
     dropped: () =>
@@ -44,30 +46,30 @@ function start() {
 }
 
 test("the first ones wait until the name is looked up", () => {
-  const { say, hear, sent, pass, used } = start();
-  say("a");
-  say("b");
+  const { send, resolveTo, sent, pass, used } = start();
+  send("a");
+  send("b");
   pass(100);
   expect([used, sent()]).toEqual([["dns.example"], []]);
-  hear("192.0.2.7");
+  resolveTo("192.0.2.7");
   pass(100);
-  say("c");
+  send("c");
   expect(sent()).toEqual(["a", "b", "c"].map((text) => ["192.0.2.7:5353", text]));
 });
 
 test("they do not wait for ever, nor any number, nor for a name without an address", () => {
   const waiting = start();
-  waiting.say("a");
+  waiting.send("a");
   waiting.pass(UDP_BOUNDS.dialTimeoutMs + 100);
   expect(waiting.dropped()).toBe(1);
-  waiting.hear("192.0.2.7");
+  waiting.resolveTo("192.0.2.7");
   waiting.pass(100);
   expect(waiting.sent()).toEqual([]);
   const many = start();
-  many.say("x".repeat(EARLY_BYTES_MAX));
-  many.say("y");
+  many.send("x".repeat(EARLY_BYTES_MAX));
+  many.send("y");
   expect(many.dropped()).toBe(1);
-  many.hear();
+  many.resolveTo();
   many.pass(100);
   expect([many.dropped(), many.sent()]).toEqual([2, []]);
 });

@@ -15,23 +15,23 @@ spec: ${spec}
 const inbound = (pool: string): string => sidecar(`{ inboundConnectionPool: { ${pool} } }`);
 
 /** Callers of two hosts, in turn: limits hold for all together. */
-class Served {
+class Fixture {
   readonly mesh: DocumentMesh;
   readonly apps: TextEnd[] = [];
   #callers = 0;
 
-  constructor(document: string, answer: string | undefined, port = 8080) {
+  constructor(document: string, response: string | undefined, port = 8080) {
     this.mesh = new DocumentMesh(document);
     this.mesh.server.network.listen(port, (stream) => {
       const end = new TextEnd().attach(stream);
       this.apps.push(end);
       end.onText = () => {
-        if (answer !== undefined) end.send(answer);
+        if (response !== undefined) end.send(response);
       };
     });
   }
 
-  ask(port = 8080, text = GET): TextEnd {
+  send(port = 8080, text = GET): TextEnd {
     const end = new TextEnd();
     const address = `10.0.0.${7 + (this.#callers++ % 2)}`;
     end.attach(this.mesh.server.arrive(end, { address, to: { address: "10.0.0.2", port } }));
@@ -48,31 +48,31 @@ class Served {
 
 /** Status of each of three requests at once, which the app does not answer. */
 function refused(document: string): number {
-  const served = new Served(document, undefined);
-  const ends = [1, 2, 3].map(() => served.ask());
-  served.pass(100);
+  const fixture = new Fixture(document, undefined);
+  const ends = [1, 2, 3].map(() => fixture.send());
+  fixture.pass(100);
   return ends.filter(({ text }) => text.startsWith("HTTP/1.1 503 ")).length;
 }
 
 /** Connections that the app gets for three requests of one client, `everyMs` apart. */
 function connections(document: string, everyMs = 10): number {
-  const served = new Served(document, OK);
-  const client = served.ask();
+  const fixture = new Fixture(document, OK);
+  const client = fixture.send();
   for (let i = 0; i < 2; i++) {
-    served.pass(everyMs);
+    fixture.pass(everyMs);
     client.send(GET);
   }
-  served.pass(10);
+  fixture.pass(10);
   expect(client.text).toBe(OK.repeat(3));
-  return served.apps.length;
+  return fixture.apps.length;
 }
 
 /** Whether a connection that relays bytes is still open after so long, in which it is heard every second if it `speaks`. */
 function lives(document: string, ms: number, speaks: boolean): boolean {
-  const served = new Served(document, undefined, 7070);
-  const client = served.ask(7070, "hello");
+  const fixture = new Fixture(document, undefined, 7070);
+  const client = fixture.send(7070, "hello");
   for (let at = 0; at < ms; at += 1_000) {
-    served.pass(1_000);
+    fixture.pass(1_000);
     if (speaks && client.closed === undefined) client.send("more");
   }
   return client.closed === undefined && !client.hasEnded;
@@ -135,14 +135,14 @@ const CASES: readonly Case[] = [
     inbound("tcp: { maxConnections: 2 }"),
     "",
     (document) => {
-      const served = new Served(document, "hi", 7070);
-      const ends = [1, 2, 3].map(() => served.ask(7070, "hello"));
-      served.pass(100);
+      const fixture = new Fixture(document, "hi", 7070);
+      const ends = [1, 2, 3].map(() => fixture.send(7070, "hello"));
+      fixture.pass(100);
       const before = ends.map(({ text }) => text).join();
       ends[0]?.stream?.reset();
-      served.pass(100);
-      const later = served.ask(7070, "hello");
-      served.pass(100);
+      fixture.pass(100);
+      const later = fixture.send(7070, "hello");
+      fixture.pass(100);
       return [before, later.text];
     },
     ["hi,hi,", "hi"],
@@ -169,10 +169,10 @@ const CASES: readonly Case[] = [
     inbound("http: { h2UpgradePolicy: UPGRADE }"),
     "",
     (document) => {
-      const served = new Served(document, undefined);
-      served.ask();
-      served.pass(100);
-      return served.apps[0]?.text.slice(0, 5);
+      const fixture = new Fixture(document, undefined);
+      fixture.send();
+      fixture.pass(100);
+      return fixture.apps[0]?.text.slice(0, 5);
     },
     "PRI *",
     "GET /",
@@ -185,28 +185,28 @@ for (const [field, having, lacking, outcome, withIt, without] of CASES)
   });
 
 test("tcp.connectTimeout: how long an app may take to accept", () => {
-  const answered = (document: string): string => {
-    const served = new Served(document, OK);
-    served.mesh.fabric.silent.add("10.0.0.2:8080");
-    const client = served.ask();
-    served.pass(500);
+  const statusOf = (document: string): string => {
+    const fixture = new Fixture(document, OK);
+    fixture.mesh.fabric.silent.add("10.0.0.2:8080");
+    const client = fixture.send();
+    fixture.pass(500);
     return client.text.slice(9, 12);
   };
-  expect([answered(inbound("tcp: { connectTimeout: 100ms }")), answered("")]).toEqual(["503", ""]);
+  expect([statusOf(inbound("tcp: { connectTimeout: 100ms }")), statusOf("")]).toEqual(["503", ""]);
 });
 
 test("tcp.tcpKeepalive and HTTP/2's terms reach the connection to the app", () => {
   const dialled = (document: string): unknown => {
-    const served = new Served(document, OK);
-    const { network } = served.mesh.server.plane.deps;
+    const fixture = new Fixture(document, OK);
+    const { network } = fixture.mesh.server.plane.deps;
     let seen: unknown;
     const dial = network.dial.bind(network);
     network.dial = (target, ...rest) => {
       if (target.is === "plain") seen = [target.keepalive, target.http2];
       return dial(target, ...rest);
     };
-    served.ask();
-    served.pass(10);
+    fixture.send();
+    fixture.pass(10);
     return seen;
   };
   const http =
@@ -219,11 +219,11 @@ test("tcp.tcpKeepalive and HTTP/2's terms reach the connection to the app", () =
 });
 
 test("limits that change hold for the next request", () => {
-  const served = new Served("", undefined);
-  for (let i = 0; i < 3; i++) served.ask();
-  served.pass(100);
-  served.mesh.apply(inbound("http: { http2MaxRequests: 1 }"));
-  const ends = [1, 2].map(() => served.ask());
-  served.pass(100);
+  const fixture = new Fixture("", undefined);
+  for (let i = 0; i < 3; i++) fixture.send();
+  fixture.pass(100);
+  fixture.mesh.apply(inbound("http: { http2MaxRequests: 1 }"));
+  const ends = [1, 2].map(() => fixture.send());
+  fixture.pass(100);
   expect(ends.map(({ text }) => text.slice(9, 12)).sort()).toEqual(["", "503"]);
 });

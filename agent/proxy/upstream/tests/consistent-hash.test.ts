@@ -2,7 +2,7 @@
 // common.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { ask, ok } from "../../../../test/support/http/http-conversation.ts";
+import { ok, sendRequest } from "../../../../test/support/http/http-conversation.ts";
 import {
   cluster,
   endpoint,
@@ -59,16 +59,16 @@ class HashedMesh extends MeshFixture {
   }
 
   /** Who answered each. */
-  ask(texts: readonly string[]): Set<string> {
-    return new Set(texts.map((text) => ask(this, text).slice(-4)));
+  endpointsFor(texts: readonly string[]): Set<string> {
+    return new Set(texts.map((text) => sendRequest(this, text).slice(-4)));
   }
 
   /** Who answers a connection from there. */
   from(address: string): string {
     const end = new TextEnd();
-    const [near, far] = this.client.network.accept(end, { address });
-    this.client.plane.acceptOutbound(near, TO, 0);
-    end.attach(far).send("hello");
+    const [local, remote] = this.client.network.accept(end, { address });
+    this.client.plane.acceptOutbound(local, TO, 0);
+    end.attach(remote).send("hello");
     this.clock.pass(200);
     expect(this.bugs).toEqual([]);
     return end.text;
@@ -84,23 +84,23 @@ describe("requests", () => {
   test("of one header value have one endpoint, those of many values have all, those without it have any", () => {
     const mesh = new HashedMesh({ is: "header", name: "x-user" });
     for (const user of ["ann", "bob"])
-      expect(mesh.ask(times(12, () => get("/a", `X-User: ${user}\r\n`))).size).toBe(1);
-    expect(mesh.ask(times(40, (i) => get("/a", `x-user: ${i}\r\n`))).size).toBe(4);
-    expect(mesh.ask(times(40, () => get("/a"))).size).toBe(4);
+      expect(mesh.endpointsFor(times(12, () => get("/a", `X-User: ${user}\r\n`))).size).toBe(1);
+    expect(mesh.endpointsFor(times(40, (i) => get("/a", `x-user: ${i}\r\n`))).size).toBe(4);
+    expect(mesh.endpointsFor(times(40, () => get("/a"))).size).toBe(4);
   });
 
   test("of one query parameter's value have one endpoint, whatever else the query says", () => {
     const mesh = new HashedMesh({ is: "query", name: "user" });
-    expect(mesh.ask(times(12, (i) => get(`/${i}?x=${i}&user=ann`))).size).toBe(1);
-    expect(mesh.ask(times(40, (i) => get(`/?user=${i}`))).size).toBe(4);
-    expect(mesh.ask(times(40, () => get("/?users=ann"))).size).toBe(4);
+    expect(mesh.endpointsFor(times(12, (i) => get(`/${i}?x=${i}&user=ann`))).size).toBe(1);
+    expect(mesh.endpointsFor(times(40, (i) => get(`/?user=${i}`))).size).toBe(4);
+    expect(mesh.endpointsFor(times(40, () => get("/?users=ann"))).size).toBe(4);
   });
 
   test("of one caller's address have one endpoint, and another agent comes to the same", () => {
     const mesh = new HashedMesh({ is: "source_ip" });
-    const found = mesh.ask(times(12, (i) => get(`/${i}`)));
+    const found = mesh.endpointsFor(times(12, (i) => get(`/${i}`)));
     expect(found.size).toBe(1);
-    expect(new HashedMesh({ is: "source_ip" }).ask([get("/")])).toEqual(found);
+    expect(new HashedMesh({ is: "source_ip" }).endpointsFor([get("/")])).toEqual(found);
   });
 });
 

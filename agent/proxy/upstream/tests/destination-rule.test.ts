@@ -3,16 +3,16 @@ import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { ok } from "../../../../test/support/http/http-conversation.ts";
 import { GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
-import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import {
   ADDRESSES,
   connectionsFor,
   documents,
+  EXTERNAL_SERVICE,
   GET,
   lifeOf,
   meshWith,
-  OUTSIDE,
   serve,
 } from "../../../../test/support/mesh/external-service.ts";
 import { keyHash } from "../../../resilience/rendezvous.ts";
@@ -20,7 +20,7 @@ import { keyHash } from "../../../resilience/rendezvous.ts";
 /** Requests that reach a server which always fails, before it is ejected; of ten. */
 function failuresOf(mesh: DocumentMesh): number {
   const fail = "HTTP/1.1 500 X\r\ncontent-length: 0\r\n\r\n";
-  const seen = serve(mesh, 80, answerEach(fail));
+  const seen = serve(mesh, 80, respondEach(fail));
   const client = mesh.dial("out.example", 80);
   for (let i = 0; i < 10; i++) {
     client.send(GET);
@@ -90,10 +90,10 @@ test("maxConcurrentStreams spreads requests under way over so many more connecti
 });
 
 test("http2KeepAlive ends a connection whose server does not answer pings, and leaves one that does", () => {
-  const lives = (policy: string, answers: boolean): boolean => {
+  const lives = (policy: string, responds: boolean): boolean => {
     const mesh = meshWith(policy);
     mesh.fabric.host("192.0.2.1").listen(80, (stream) => {
-      new Http2End("server").attach(stream).isPolite = answers;
+      new Http2End("server").attach(stream).isPolite = responds;
     });
     const client = mesh.dial("out.example", 80);
     client.send(GET);
@@ -109,7 +109,7 @@ test("http2KeepAlive ends a connection whose server does not answer pings, and l
 });
 
 test("proxyProtocol tells endpoints where each client is, on connections and for requests", () => {
-  const heard = (policy: string, port: number, text: string): string => {
+  const received = (policy: string, port: number, text: string): string => {
     const mesh = meshWith(policy);
     const seen = serve(mesh, port, () => undefined);
     const client = mesh.dial("out.example", port);
@@ -118,11 +118,13 @@ test("proxyProtocol tells endpoints where each client is, on connections and for
     return seen.map((end) => end.text.slice(0, 50)).join();
   };
   const begin = /^PROXY TCP4 10\.0\.0\.1 240\.240\.0\.\d+ \d+ 5000\r\nhello$/;
-  expect(heard("{ proxyProtocol: {} }", 5000, "hello")).toMatch(begin);
-  expect(heard("{ connectionPool: {} }", 5000, "hello")).toBe("hello");
-  const binary = heard("{ proxyProtocol: { version: V2 } }", 5000, "hello");
+  expect(received("{ proxyProtocol: {} }", 5000, "hello")).toMatch(begin);
+  expect(received("{ connectionPool: {} }", 5000, "hello")).toBe("hello");
+  const binary = received("{ proxyProtocol: { version: V2 } }", 5000, "hello");
   expect([binary.slice(0, 12), binary.slice(28)]).toEqual(["\r\n\r\n\0\r\nQUIT\n", "hello"]);
-  expect(heard("{ proxyProtocol: { version: V1 } }", 80, GET)).toMatch(/^PROXY TCP4 .*\r\nGET \//);
+  expect(received("{ proxyProtocol: { version: V1 } }", 80, GET)).toMatch(
+    /^PROXY TCP4 .*\r\nGET \//,
+  );
   const mesh = meshWith("{ proxyProtocol: {} }");
   const seen = serve(mesh, 80);
   for (const client of [mesh.dial("out.example", 80), mesh.dial("out.example", 80)]) {
@@ -149,19 +151,19 @@ test("proxyProtocol goes before HTTP/2, and each client has connections of its o
 });
 
 test("tunnel: a forward proxy connects clients with another host, or they are cut", () => {
-  const through = (answer: string): string => {
+  const through = (response: string): string => {
     const mesh = meshWith("{ tunnel: { targetHost: db.example, targetPort: 443 } }");
-    const asked: string[] = [];
+    const requests: string[] = [];
     serve(mesh, 5000, (end) => {
-      asked.push(end.take());
-      return asked.length === 1 ? answer : "bye";
+      requests.push(end.take());
+      return requests.length === 1 ? response : "bye";
     });
     const client = mesh.dial("out.example", 5000);
     client.send("hello");
     mesh.clock.pass(100);
     const request = "CONNECT db.example:443 HTTP/1.1\r\nhost: db.example:443\r\n\r\n";
-    expect(asked[0]).toBe(request);
-    return `${asked.slice(1)} ${client.text} ${client.closed === undefined ? "open" : "cut"}`;
+    expect(requests[0]).toBe(request);
+    return `${requests.slice(1)} ${client.text} ${client.closed === undefined ? "open" : "cut"}`;
   };
   expect(through("HTTP/1.1 200 OK\r\n\r\n")).toBe("hello bye open");
   expect(through("HTTP/1.1 200 OK\r\n\r\nfirst")).toBe("hello firstbye open");
@@ -170,31 +172,31 @@ test("tunnel: a forward proxy connects clients with another host, or they are cu
 });
 
 test("tunnel by POST: the connection is the request's body, and its answer's", () => {
-  const through = (answers: readonly string[]): string => {
-    let turn = 0;
+  const through = (responses: readonly string[]): string => {
+    let next = 0;
     const mesh = meshWith(
       "{ tunnel: { protocol: POST, targetHost: db.example, targetPort: 443 } }",
     );
-    const asked: string[] = [];
+    const requests: string[] = [];
     serve(mesh, 5000, (end) => {
-      asked.push(end.take());
-      return answers[turn++];
+      requests.push(end.take());
+      return responses[next++];
     });
     const client = mesh.dial("out.example", 5000);
     client.send("hello");
     mesh.clock.pass(100);
-    expect(asked.shift()).toBe(
+    expect(requests.shift()).toBe(
       "POST / HTTP/1.1\r\nhost: db.example:443\r\ntransfer-encoding: chunked\r\n\r\n",
     );
     client.end();
     mesh.clock.pass(100);
-    return `${JSON.stringify(asked.join(""))} ${client.text} ${client.closed === undefined ? "open" : "over"}`;
+    return `${JSON.stringify(requests.join(""))} ${client.text} ${client.closed === undefined ? "open" : "over"}`;
   };
-  const said = JSON.stringify("5\r\nhello\r\n0\r\n\r\n");
+  const sentBody = JSON.stringify("5\r\nhello\r\n0\r\n\r\n");
   const begin = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
-  expect(through([begin, "3\r\nbye\r\n", "1\r\n!\r\n0\r\n\r\n"])).toBe(`${said} bye! over`);
-  expect(through([`${begin}5\r\nfirst\r\n`])).toBe(`${said} first open`);
-  expect(through(["HTTP/1.1 200 OK\r\n\r\nall"])).toBe(`${said} all open`);
+  expect(through([begin, "3\r\nbye\r\n", "1\r\n!\r\n0\r\n\r\n"])).toBe(`${sentBody} bye! over`);
+  expect(through([`${begin}5\r\nfirst\r\n`])).toBe(`${sentBody} first open`);
+  expect(through(["HTTP/1.1 200 OK\r\n\r\nall"])).toBe(`${sentBody} all open`);
   expect(through([begin, "nonsense"])).toContain(" over");
   expect(through(["HTTP/1.1 405 No\r\ncontent-length: 0\r\n\r\n"])).toBe('""  over');
 });
@@ -222,16 +224,18 @@ test("a forward proxy that only ever says 1xx is given up", () => {
 
 test("what a tunnel by POST cannot send at once follows, whole and in order", () => {
   const mesh = meshWith("{ tunnel: { protocol: POST, targetHost: db.example, targetPort: 443 } }");
-  let heard = "";
+  let received = "";
   serve(mesh, 5000, (end) => {
-    heard += end.take();
-    return heard.endsWith("\r\n\r\n") && !heard.includes("xx") ? "HTTP/1.1 200 OK\r\n\r\n" : "";
+    received += end.take();
+    return received.endsWith("\r\n\r\n") && !received.includes("xx")
+      ? "HTTP/1.1 200 OK\r\n\r\n"
+      : "";
   });
   const client = mesh.dial("out.example", 5000);
   client.send("x".repeat(500_000));
   client.end();
   mesh.clock.pass(5_000);
-  const body = heard.slice(heard.indexOf("\r\n\r\n") + 4);
+  const body = received.slice(received.indexOf("\r\n\r\n") + 4);
   const sizes = [...body.matchAll(/([0-9a-f]+)\r\n(x*)\r\n/g)];
   for (const [, size = "", content = ""] of sizes)
     expect(content.length).toBe(Number.parseInt(size, 16));
@@ -252,7 +256,9 @@ spec:
   const selected = (labels: string) => `workloadSelector: { matchLabels: { ${labels} } }`;
   const seenWith = (...rules: string[]): number =>
     connectionsFor(
-      new DocumentMesh(`${OUTSIDE}  endpoints: [{ address: 192.0.2.1 }]\n${rules.join("")}`),
+      new DocumentMesh(
+        `${EXTERNAL_SERVICE}  endpoints: [{ address: 192.0.2.1 }]\n${rules.join("")}`,
+      ),
     );
   const all = ruleFor("a-all", "", 0);
   expect(seenWith(all)).toBe(1);
@@ -264,7 +270,8 @@ spec:
 
 test("exportTo: a rule holds for callers of the namespaces that it names", () => {
   const endpoints = "  endpoints: [{ address: 192.0.2.1 }]";
-  const shared = OUTSIDE.replace("name: out }", "name: out, namespace: shop }") + endpoints;
+  const shared =
+    EXTERNAL_SERVICE.replace("name: out }", "name: out, namespace: shop }") + endpoints;
   const lives = (exportTo: string, name = "a"): string =>
     lifeOf(
       new DocumentMesh(`${shared}
@@ -296,7 +303,7 @@ test("a larger ring, or table, tells keys apart that fall together in a smaller 
   const endpointsOf = (more: string): number => {
     const hash = `{ httpHeaderName: x-user, ${more} }`;
     const mesh = meshWith(`{ loadBalancer: { consistentHash: ${hash} } }`, ADDRESSES);
-    const seen = ADDRESSES.map((address) => serve(mesh, 80, answerEach(OK), address));
+    const seen = ADDRESSES.map((address) => serve(mesh, 80, respondEach(OK), address));
     for (const user of alike) {
       mesh.dial("out.example", 80).send(GET.replace("\r\n\r\n", `\r\nx-user: ${user}\r\n\r\n`));
       mesh.clock.pass(20);
@@ -313,7 +320,7 @@ test("a larger ring, or table, tells keys apart that fall together in a smaller 
 });
 
 test("httpCookie: a client with the cookie keeps its endpoint, and one without is given one that leads it there again", () => {
-  const ask = (cookie: string, policy: string) => {
+  const makeCall = (cookie: string, policy: string) => {
     const mesh = meshWith(policy, ADDRESSES);
     for (const address of ADDRESSES)
       mesh.fabric.host(address).listen(80, (stream) => {
@@ -330,22 +337,22 @@ test("httpCookie: a client with the cookie keeps its endpoint, and one without i
   };
   const hashed = (more: string): string =>
     `{ loadBalancer: { consistentHash: { httpCookie: { name: user${more} } } } }`;
-  const times = (question: ReturnType<typeof ask>): Set<string> =>
-    new Set(Array.from({ length: 30 }, () => question().by));
+  const times = (request: ReturnType<typeof makeCall>): Set<string> =>
+    new Set(Array.from({ length: 30 }, () => request().by));
 
-  expect(times(ask("cookie: a=b; user=ann\r\n", hashed(""))).size).toBe(1);
-  expect(times(ask("cookie: a=b; user=ann\r\n", "{}")).size).toBe(4);
-  expect(times(ask("", hashed(""))).size).toBe(4);
-  expect(ask("", hashed(""))().set).toBeUndefined();
-  expect(ask("", hashed(", ttl: 0s"))().set).toMatch(/^user=[0-9a-f]{16}; HttpOnly$/);
+  expect(times(makeCall("cookie: a=b; user=ann\r\n", hashed(""))).size).toBe(1);
+  expect(times(makeCall("cookie: a=b; user=ann\r\n", "{}")).size).toBe(4);
+  expect(times(makeCall("", hashed(""))).size).toBe(4);
+  expect(makeCall("", hashed(""))().set).toBeUndefined();
+  expect(makeCall("", hashed(", ttl: 0s"))().set).toMatch(/^user=[0-9a-f]{16}; HttpOnly$/);
 
   const full =
     ", ttl: 90s, path: /a, attributes: [{ name: SameSite, value: Lax }, { name: Secure }]";
-  const question = ask("", hashed(full));
+  const request = makeCall("", hashed(full));
   for (let i = 0; i < 8; i++) {
-    const { by, set = "" } = question();
+    const { by, set = "" } = request();
     expect(set.slice(21)).toBe("; Max-Age=90; Path=/a; SameSite=Lax; Secure; HttpOnly");
-    expect(question(`cookie: ${set.slice(0, 21)}\r\n`)).toEqual({ by, set: undefined });
+    expect(request(`cookie: ${set.slice(0, 21)}\r\n`)).toEqual({ by, set: undefined });
   }
 });
 
@@ -397,11 +404,11 @@ test("consecutiveErrors is ignored with a warning, as in Istio: the default of 5
 /** How many of six requests the server gets whose answers are `status`; without one it resets the connection. */
 function triesOf(outlier: string, status: number | undefined): number {
   const mesh = meshWith(`{ outlierDetection: { maxEjectionPercent: 100, ${outlier} } }`);
-  let asked = 0;
+  let count = 0;
   mesh.fabric.host("192.0.2.1").listen(80, (stream) => {
     const end = new TextEnd().attach(stream);
     end.onText = () => {
-      asked++;
+      count++;
       if (status === undefined) stream.reset();
       else end.send(`HTTP/1.1 ${status} X\r\ncontent-length: 0\r\n\r\n`);
     };
@@ -411,12 +418,12 @@ function triesOf(outlier: string, status: number | undefined): number {
     mesh.clock.pass(20);
   }
   expect(mesh.bugs).toEqual([]);
-  return asked;
+  return count;
 }
 
 test("splitExternalLocalOriginErrors counts failures on the way apart from answers", () => {
   const split = "splitExternalLocalOriginErrors: true";
-  for (const [outlier, answers, resets] of [
+  for (const [outlier, responses, resets] of [
     ["consecutive5xxErrors: 2", 2, 2],
     [`consecutive5xxErrors: 2, ${split}`, 2, 5],
     [`consecutive5xxErrors: 2, ${split}, consecutiveLocalOriginFailures: 3`, 2, 3],
@@ -426,7 +433,7 @@ test("splitExternalLocalOriginErrors counts failures on the way apart from answe
   ] as const)
     expect([outlier, triesOf(outlier, 503), triesOf(outlier, undefined)]).toEqual([
       outlier,
-      answers,
+      responses,
       resets,
     ]);
 });
@@ -447,14 +454,14 @@ test("warmup spares an endpoint that comes, less and less", () => {
     const seen = ADDRESSES.slice(0, 2).map((address) =>
       serve(mesh, 5000, () => undefined, address),
     );
-    const ask = (): void => {
+    const makeCall = (): void => {
       mesh.dial("out.example", 5000).send("hello");
       mesh.clock.pass(1);
     };
-    ask();
+    makeCall();
     mesh.apply(documents(policy, ADDRESSES.slice(0, 2)));
     mesh.clock.pass(afterMs);
-    for (let i = 0; i < 100; i++) ask();
+    for (let i = 0; i < 100; i++) makeCall();
     return seen[1]?.length ?? 0;
   };
   const warmup = ", warmup: { duration: 100s, minimumPercent: 20 }";

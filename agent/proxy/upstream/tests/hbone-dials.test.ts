@@ -1,11 +1,11 @@
 // HBONE offered: an endpoint that is marked for it is dialled by a tunnel, here to the other agent's own accepting side.
 import { describe, expect, test } from "bun:test";
 import {
-  answering,
   app,
   dial,
   GET,
   ok,
+  responding,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import { type Fields, Http2End } from "../../../../test/support/http/http2-end.ts";
@@ -47,7 +47,7 @@ function ztunnel(mesh: MeshFixture): Http2End[] {
   return ends;
 }
 
-function ask(mesh: MeshFixture, text: string = GET) {
+function send(mesh: MeshFixture, text: string = GET) {
   const client = dial(mesh);
   client.send(text);
   settle(mesh);
@@ -61,13 +61,13 @@ describe("a peer that takes HBONE", () => {
     const mesh = meshOf("http");
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
-    expect([ask(mesh), ask(mesh)].map(({ text }) => text)).toEqual([ok(), ok()]);
+    expect([send(mesh), send(mesh)].map(({ text }) => text)).toEqual([ok(), ok()]);
     const labels = { source_principal: CLIENT_ID, connection_security_policy: "mutual_tls" };
-    const answered = { ...labels, response_code: "200" };
-    expect(mesh.server.count("istio_requests_total", answered)).toBe(2);
-    expect(mesh.client.count("istio_requests_total", answered)).toBe(2);
+    const successful = { ...labels, response_code: "200" };
+    expect(mesh.server.count("istio_requests_total", successful)).toBe(2);
+    expect(mesh.client.count("istio_requests_total", successful)).toBe(2);
     expect(mesh.client.records()).toMatchObject([{ upstream_host: TO }, { upstream_host: TO }]);
   });
 
@@ -75,17 +75,17 @@ describe("a peer that takes HBONE", () => {
     const mesh = meshOf("http");
     app(
       mesh,
-      answering(() => ok()),
+      responding(() => ok()),
     );
     const most = Array.from({ length: 99 }, (_, i) => `x-${i}: 1\r\n`).join("");
-    const { text } = ask(mesh, `GET / HTTP/1.1\r\nhost: server\r\n${most}\r\n`);
+    const { text } = send(mesh, `GET / HTTP/1.1\r\nhost: server\r\n${most}\r\n`);
     expect(text).toBe(ok());
   });
 
   test("carries opaque bytes both ways, each direction with its own end", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, () => undefined);
-    const client = ask(mesh, "ping");
+    const client = send(mesh, "ping");
     expect(apps[0]?.text).toBe("ping");
     client.end();
     settle(mesh);
@@ -105,7 +105,7 @@ describe("a peer that takes HBONE", () => {
     const alone = meshOf("http");
     alone.swapServer(serverWith({ protocol: "tcp" }));
     for (const mesh of [denied, alone]) {
-      expect(ask(mesh).text).toStartWith("HTTP/1.1 503 ");
+      expect(send(mesh).text).toStartWith("HTTP/1.1 503 ");
       settle(mesh, 1_000);
       expect(flags(mesh)).toEqual(["UF,URX"]);
     }
@@ -116,7 +116,7 @@ describe("a peer that takes HBONE", () => {
   test("must prove the one identity that its endpoint has", () => {
     const mesh = meshOf("tcp", "spiffe://mesh/ns/default/sa/another");
     const apps = app(mesh, () => undefined);
-    const client = ask(mesh, "secret");
+    const client = send(mesh, "secret");
     settle(mesh, 1_000);
     expect([apps, client.closed !== undefined, flags(mesh)]).toEqual([[], true, ["UF"]]);
   });
@@ -124,10 +124,10 @@ describe("a peer that takes HBONE", () => {
   test("hears the authority, no scheme and no path, and nothing of the client before it says 200", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
-    const client = ask(mesh, "hello");
+    const client = send(mesh, "hello");
     const [peer] = peers;
-    const asked = `HEADERS 1 :method=CONNECT :authority=${TO}`;
-    expect(peer?.take()).toEqual([asked, "SETTINGS ACK"]);
+    const connectLine = `HEADERS 1 :method=CONNECT :authority=${TO}`;
+    expect(peer?.take()).toEqual([connectLine, "SETTINGS ACK"]);
     peer?.headers(1, [[":status", "103"]] as Fields, false);
     peer?.headers(1, [[":status", "200"]] as Fields, false);
     settle(mesh);
@@ -143,11 +143,11 @@ describe("a peer that takes HBONE", () => {
   test("that allows one tunnel at a time has the next one wait for it", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
-    const first = ask(mesh, "one");
+    const first = send(mesh, "one");
     const [peer] = peers;
     peer?.setting(SETTING.maxConcurrentStreams, 1);
     settle(mesh);
-    const second = ask(mesh, "two");
+    const second = send(mesh, "two");
     peer?.headers(1, [[":status", "200"]] as Fields, false);
     settle(mesh);
     expect(peer?.take().slice(-1)).toEqual(["DATA 1 one"]);
@@ -162,11 +162,11 @@ describe("a peer that takes HBONE", () => {
   test("is dialled anew for tunnels after our certificate was renewed, and those that are open live on", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
-    ask(mesh, "one");
+    send(mesh, "one");
     peers[0]?.headers(1, [[":status", "200"]] as Fields, false);
     settle(mesh);
     mesh.client.tunnels.renewed(new Set([CLIENT_ID]));
-    ask(mesh, "two");
+    send(mesh, "two");
     expect(peers).toHaveLength(2);
     peers[0]?.data(1, "still here");
     settle(mesh);

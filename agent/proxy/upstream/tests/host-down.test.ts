@@ -2,11 +2,11 @@
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
-  answering,
   app,
   dial,
   GET,
   ok,
+  responding,
   settle,
 } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -16,7 +16,7 @@ import {
   service,
   VIP,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { HEALTH_TURN_SLOT, HOSTS_DOWN_SLOT } from "../../../base/slots.ts";
+import { HEALTH_GENERATION_SLOT, HOSTS_DOWN_SLOT } from "../../../base/slots.ts";
 import type { Cluster } from "../../../policy/clusters.ts";
 import type { Protocol } from "../../../policy/local-workload.ts";
 
@@ -41,21 +41,21 @@ function mesh(
   });
   app(
     made,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   return made;
 }
 
-function lower(made: MeshFixture, at: number): void {
+function markDown(made: MeshFixture, at: number): void {
   const { slots, plane } = made.client;
   slots.write(HEALTH[at] as number, 1);
   slots.add(HOSTS_DOWN_SLOT, 1);
-  slots.add(HEALTH_TURN_SLOT, 1);
+  slots.add(HEALTH_GENERATION_SLOT, 1);
   plane.hostsChanged();
 }
 
 /** As many as it takes that one is on its way to endpoint 1. */
-function ask(made: MeshFixture, request = GET): TextEnd[] {
+function sendTwo(made: MeshFixture, request = GET): TextEnd[] {
   return [1, 2].map(() => {
     const client = dial(made);
     client.send(request);
@@ -66,16 +66,16 @@ function ask(made: MeshFixture, request = GET): TextEnd[] {
 test("a dial to a host that goes down is given up, and the request served elsewhere at once", () => {
   const made = mesh();
   made.fabric.silent.add(`${SILENT}:15008`);
-  const clients = ask(made);
+  const clients = sendTwo(made);
   settle(made, 100);
   expect(clients.map(({ text }) => text).sort()).toEqual(["", ok()]);
-  lower(made, 1);
+  markDown(made, 1);
   settle(made, 100);
   expect(clients.map(({ text }) => text)).toEqual([ok(), ok()]);
 });
 
 test("a request without an answer is sent again elsewhere when its host goes down, if it may be sent twice", () => {
-  for (const [request, hasAnswer] of [
+  for (const [request, isRetried] of [
     [GET, true],
     ["POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n", false],
   ] as const) {
@@ -84,12 +84,12 @@ test("a request without an answer is sent again elsewhere when its host goes dow
       accept: (stream) => new TextEnd().attach(stream),
       identityOf: () => "spiffe://mesh/ns/default/sa/server",
     });
-    const clients = ask(made, request);
+    const clients = sendTwo(made, request);
     settle(made, 100);
     expect(clients.filter(({ text }) => text === "")).toHaveLength(1);
-    lower(made, 1);
+    markDown(made, 1);
     settle(made, 100);
-    expect(clients.filter(({ text }) => text === "")).toHaveLength(hasAnswer ? 0 : 1);
+    expect(clients.filter(({ text }) => text === "")).toHaveLength(isRetried ? 0 : 1);
   }
 });
 
@@ -102,18 +102,18 @@ test("an opaque connection that is still being made goes elsewhere; one that sta
   });
   for (const client of clients) client.send(GET);
   settle(made, 100);
-  lower(made, 1);
+  markDown(made, 1);
   settle(made, 100);
   expect(clients.map(({ text }) => text)).toEqual([ok(), ok()]);
-  lower(made, 0);
+  markDown(made, 0);
   settle(made, 100);
   expect(clients.every(({ closed }) => closed === undefined)).toBe(true);
 });
 
 test("the only host there is goes on being tried though it is called down, and its answer takes that back", () => {
   const made = mesh("http", [0]);
-  lower(made, 0);
-  const [client] = ask(made);
+  markDown(made, 0);
+  const [client] = sendTwo(made);
   settle(made, 100);
   expect(client?.text).toBe(ok());
   expect(made.client.slots.read(HEALTH[0] as number)).not.toBe(1);
@@ -123,7 +123,7 @@ test("requests that are dialled to a host when it moves go to where it is now, w
   const made = new MeshFixture();
   app(
     made,
-    answering(() => ok()),
+    responding(() => ok()),
   );
   const [there, gone] = [endpoint(0), endpoint(1, { address: SILENT, id: `${SILENT}:8080` })];
   const serve = (endpoints: readonly number[]) =>
@@ -151,7 +151,7 @@ test("a connection that a gateway passes on ends with the host it goes to", () =
     client.send(GET);
     settle(made, 100);
     expect([client.text, client.closed]).toEqual([ok(), undefined]);
-    lower(made, 0);
+    markDown(made, 0);
     settle(made, 100);
     expect([endsWithHost, client.closed !== undefined]).toEqual([
       endsWithHost,

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 
-const PLACES = {
+const LOCALITIES = {
   "192.0.2.1": "us/a/1",
   "192.0.2.2": "us/a/2",
   "192.0.2.3": "us/b/1",
@@ -29,7 +29,7 @@ function sharesOf(
   { caller, dead = [], more = () => "", beside = "" }: Changes = {},
 ): string {
   const labels = caller ?? "app: client, istio-locality: us.a.1";
-  const endpoints = Object.entries(PLACES).map(
+  const endpoints = Object.entries(LOCALITIES).map(
     ([address, locality]) => `{ address: ${address}, locality: ${locality}${more(address)} }`,
   );
   const mesh = new DocumentMesh(
@@ -51,21 +51,21 @@ ${beside}`,
     { callerLabels: labels },
   );
   const seen = new Map<string, number>();
-  for (const address of Object.keys(PLACES))
+  for (const address of Object.keys(LOCALITIES))
     if (!dead.includes(address))
       mesh.fabric.host(address).listen(5000, (stream) => {
         new TextEnd().attach(stream);
         seen.set(address, (seen.get(address) ?? 0) + 1);
       });
-  const ask = (times: number): void => {
+  const connect = (times: number): void => {
     for (let i = 0; i < times; i++) {
       mesh.dial("out.example", 5000).send("hello");
       mesh.clock.pass(5);
     }
   };
-  ask(20); // so that what is dead is ejected
+  connect(20); // so that what is dead is ejected
   seen.clear();
-  ask(200);
+  connect(200);
   expect(mesh.bugs).toEqual([]);
   return [...seen]
     .map(([address, count]) => [address.slice(-1), Math.round(count / 2)] as const)
@@ -130,10 +130,10 @@ test("failoverPriority prefers those with most labels in common, from the first 
 
 test("with retryRemoteLocalities the third try of a request leaves the place that failed it twice", () => {
   const near = [1, 2, 3, 4].map((n) => `192.0.2.${n}`);
-  const far = "192.0.2.5";
-  const farTriesOf = (retries: string): number => {
-    const endpoints = [...near, far].map(
-      (address) => `{ address: ${address}, locality: ${address === far ? "eu/a/1" : "us/a/1"} }`,
+  const remote = "192.0.2.5";
+  const remoteTriesOf = (retries: string): number => {
+    const endpoints = [...near, remote].map(
+      (address) => `{ address: ${address}, locality: ${address === remote ? "eu/a/1" : "us/a/1"} }`,
     );
     const mesh = new DocumentMesh(
       `
@@ -161,11 +161,11 @@ spec:
       { callerLabels: "app: client, istio-locality: us.a.1" },
     );
     let tries = 0;
-    for (const address of [...near, far])
+    for (const address of [...near, remote])
       mesh.fabric.host(address).listen(80, (stream) => {
         const end = new TextEnd().attach(stream);
         end.onText = () => {
-          if (address === far) tries++;
+          if (address === remote) tries++;
           end.send("HTTP/1.1 500 no\r\ncontent-length: 0\r\n\r\n");
         };
       });
@@ -176,14 +176,14 @@ spec:
     expect(mesh.bugs).toEqual([]);
     return tries;
   };
-  expect(farTriesOf("retryRemoteLocalities: true")).toBe(50);
-  expect(farTriesOf("retryRemoteLocalities: true, retryIgnorePreviousHosts: false")).toBe(50);
-  expect(farTriesOf("retryRemoteLocalities: false")).toBeLessThan(30);
-  expect(farTriesOf("retryIgnorePreviousHosts: false")).toBe(0);
+  expect(remoteTriesOf("retryRemoteLocalities: true")).toBe(50);
+  expect(remoteTriesOf("retryRemoteLocalities: true, retryIgnorePreviousHosts: false")).toBe(50);
+  expect(remoteTriesOf("retryRemoteLocalities: false")).toBeLessThan(30);
+  expect(remoteTriesOf("retryIgnorePreviousHosts: false")).toBe(0);
 });
 
 /** Instances of the caller elsewhere; itself, it is in us/a. */
-const callersIn = (...places: readonly string[]): string => `---
+const callersIn = (...localities: readonly string[]): string => `---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: callers }
@@ -192,13 +192,13 @@ spec:
   resolution: STATIC
   ports: [{ number: 6000, name: tcp, protocol: TCP }]
   workloadSelector: { labels: { app: client } }
-${places
+${localities
   .map(
-    (place, i) => `---
+    (locality, i) => `---
 apiVersion: networking.istio.io/v1
 kind: WorkloadEntry
 metadata: { name: caller-${i} }
-spec: { address: 192.0.2.${100 + i}, labels: { app: client }, locality: ${place} }
+spec: { address: 192.0.2.${100 + i}, labels: { app: client }, locality: ${locality} }
 `,
   )
   .join("")}`;

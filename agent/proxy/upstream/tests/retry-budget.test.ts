@@ -42,19 +42,19 @@ function outage(limits: Partial<ClusterLimits> = {}) {
   });
   const tries = (): number =>
     threads.reduce((sum, t) => sum + t.count("ironmesh_upstream_connect_failures_total"), 0);
-  const ask = (nth: number): TextEnd => {
+  const send = (nth: number): TextEnd => {
     const end = new TextEnd();
     end.attach((threads[nth % 4] as Host).dialOut({ address: VIP, port: 80 }, end));
     end.send(GET);
     return end;
   };
-  return { mesh, slots, threads, tries, ask };
+  return { mesh, slots, threads, tries, send };
 }
 
 describe("with a dead upstream", () => {
   test("that 400 ask at once it sees a quarter more tries than requests at most", () => {
-    const { mesh, slots, tries, ask } = outage();
-    const clients = Array.from({ length: 400 }, (_, i) => ask(i));
+    const { mesh, slots, tries, send } = outage();
+    const clients = Array.from({ length: 400 }, (_, i) => send(i));
     mesh.clock.pass(10_000);
     expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 503"))).toHaveLength(400);
     console.log(`retry budget: 400 at once came to ${tries()} tries`);
@@ -65,11 +65,11 @@ describe("with a dead upstream", () => {
   });
 
   test("under a steady load it sees a fifth more at most, beside the three that may always be tried again", () => {
-    const { mesh, threads, tries, ask } = outage();
+    const { mesh, threads, tries, send } = outage();
     const requests = 1_200;
     const everyMs = 2;
     for (let i = 0; i < requests; i++) {
-      ask(i);
+      send(i);
       mesh.clock.pass(everyMs);
     }
     mesh.clock.pass(10_000);
@@ -83,15 +83,15 @@ describe("with a dead upstream", () => {
   });
 
   test("without the budget each request would be six", () => {
-    const { mesh, tries, ask } = outage({ retryBudget: undefined });
-    for (let i = 0; i < 50; i++) ask(i);
+    const { mesh, tries, send } = outage({ retryBudget: undefined });
+    for (let i = 0; i < 50; i++) send(i);
     mesh.clock.pass(60_000);
     expect(tries()).toBe(50 * (1 + ATTEMPTS));
   });
 
   test("maxRetries without a budget holds as before", () => {
-    const { mesh, tries, ask } = outage({ retryBudget: undefined, maxRetries: 2 });
-    for (let i = 0; i < 50; i++) ask(i);
+    const { mesh, tries, send } = outage({ retryBudget: undefined, maxRetries: 2 });
+    for (let i = 0; i < 50; i++) send(i);
     mesh.clock.pass(60_000);
     expect(tries()).toBeLessThan(50 * (1 + ATTEMPTS) - 100);
   });

@@ -8,13 +8,13 @@ import { createServer, type Server, type TLSSocket } from "node:tls";
 import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
 import { realPlane } from "../../../../test/support/mesh/real-proxy.ts";
 import {
-  type TestAuthority,
+  type TestCa,
   type TestLeaf,
-  testAuthority,
+  testCa,
   testLeaf,
   testRevocations,
 } from "../../../../test/support/security/test-pki.ts";
-import { toldByTls } from "../../../../test/support/security/tls-client-info.ts";
+import { tlsClientInfo } from "../../../../test/support/security/tls-client-info.ts";
 import { Loop } from "../../../os/loop/loop.ts";
 
 const HERE = "127.0.0.1";
@@ -23,7 +23,7 @@ const directory = mkdtempSync(join(tmpdir(), "outside-tls-"));
 const fileOf = (name: string): string => join(directory, name);
 const bugs: unknown[] = [];
 const local = realPlane(loop, "client-vm", {}, (error) => bugs.push(error), undefined, [directory]);
-let authority: TestAuthority;
+let ca: TestCa;
 let client: TestLeaf;
 let server: Server;
 let port = 0;
@@ -31,9 +31,9 @@ let port = 0;
 let accepted = 0;
 
 /** Answers each request with the server name that it was asked for, the client's certificate, and the protocol. */
-function answer(socket: TLSSocket): void {
+function respond(socket: TLSSocket): void {
   accepted++;
-  const body = `${toldByTls(socket)} ${socket.alpnProtocol}`;
+  const body = `${tlsClientInfo(socket)} ${socket.alpnProtocol}`;
   socket.on("error", () => {});
   socket.on("data", (bytes) => {
     if (bytes.toString().startsWith("GET"))
@@ -43,18 +43,18 @@ function answer(socket: TLSSocket): void {
 }
 
 async function serveAs(names: readonly string[]): Promise<TestLeaf> {
-  const leaf = await testLeaf(authority, names);
+  const leaf = await testLeaf(ca, names);
   server?.close();
   server = createServer(
     {
       key: leaf.keyPem,
       cert: leaf.certificates.join("\n"),
-      ca: authority.pem,
+      ca: ca.pem,
       requestCert: true,
       rejectUnauthorized: false,
       ALPNProtocols: ["http/1.1"],
     },
-    answer,
+    respond,
   );
   server.on("tlsClientError", () => {});
   await new Promise<void>((resolve) => server.listen(0, HERE, () => resolve()));
@@ -64,10 +64,10 @@ async function serveAs(names: readonly string[]): Promise<TestLeaf> {
 
 beforeAll(async () => {
   await loop.start();
-  authority = await testAuthority();
-  client = await testLeaf(authority, ["spiffe://client"]);
-  writeFileSync(fileOf("ca.pem"), authority.pem);
-  writeFileSync(fileOf("other.pem"), (await testAuthority("other")).pem);
+  ca = await testCa();
+  client = await testLeaf(ca, ["spiffe://client"]);
+  writeFileSync(fileOf("ca.pem"), ca.pem);
+  writeFileSync(fileOf("other.pem"), (await testCa("other")).pem);
   writeFileSync(fileOf("client.pem"), client.certificates.join("\n"));
   writeFileSync(fileOf("client.key"), client.keyPem);
 });
@@ -102,7 +102,7 @@ spec: { host: "${host}", trafficPolicy: { tls: ${tls.replaceAll("$", directory)}
 }
 
 /** What a program gets that calls the service, or the status of the agent's refusal. */
-function ask(host = "api.example", at = 80): Promise<string> {
+function request(host = "api.example", at = 80): Promise<string> {
   const service = local.plane.view?.snapshot.services.find((one) => one.isExternal);
   const entrance = local.listen("outbound", { address: service?.vip4 ?? "", port: at }, 0);
   return new Promise((resolve) => {
@@ -123,35 +123,35 @@ function ask(host = "api.example", at = 80): Promise<string> {
 }
 
 const CA = "caCertificates: $/ca.pem";
-const ASKED = "api.example nobody http/1.1";
+const EXPECTED = "api.example nobody http/1.1";
 
 test("a client in plaintext gets answers of a server that speaks TLS alone, and without the rule it does not", async () => {
   await serveAs(["api.example"]);
   runRule(`{ mode: SIMPLE, ${CA} }`);
-  expect(await ask()).toBe(ASKED);
-  expect(await ask("api.example", 5000)).toBe("api.example nobody false");
+  expect(await request()).toBe(EXPECTED);
+  expect(await request("api.example", 5000)).toBe("api.example nobody false");
   runRule("{ mode: DISABLE }");
-  expect(await ask()).toBe("503");
+  expect(await request()).toBe("503");
 });
 
 test("the server proves who it is to an authority that counts, under a name that was asked for", async () => {
   await serveAs(["api.example", "*.w.example", "spiffe://x/y", HERE]);
   for (const [tls, expected] of [
-    [`{ mode: SIMPLE, ${CA} }`, ASKED],
+    [`{ mode: SIMPLE, ${CA} }`, EXPECTED],
     ["{ mode: SIMPLE }", "503"], // the host does not trust it
     ["{ mode: SIMPLE, caCertificates: $/other.pem }", "503"],
     ["{ mode: SIMPLE, caCertificates: $/nowhere.pem }", "503"],
-    ["{ mode: SIMPLE, insecureSkipVerify: true }", ASKED],
+    ["{ mode: SIMPLE, insecureSkipVerify: true }", EXPECTED],
     [`{ mode: SIMPLE, ${CA}, sni: other.example }`, "503"],
     [`{ mode: SIMPLE, ${CA}, sni: a.w.example }`, "a.w.example nobody http/1.1"],
     [`{ mode: SIMPLE, ${CA}, sni: a.b.w.example }`, "503"],
     [`{ mode: SIMPLE, ${CA}, subjectAltNames: [other.example] }`, "503"],
-    [`{ mode: SIMPLE, ${CA}, subjectAltNames: [other.example, "spiffe://x/y"] }`, ASKED],
+    [`{ mode: SIMPLE, ${CA}, subjectAltNames: [other.example, "spiffe://x/y"] }`, EXPECTED],
     [`{ mode: SIMPLE, ${CA}, subjectAltNames: ["spiffe://x"] }`, "503"],
-    [`{ mode: SIMPLE, ${CA}, subjectAltNames: [${HERE}] }`, ASKED],
+    [`{ mode: SIMPLE, ${CA}, subjectAltNames: [${HERE}] }`, EXPECTED],
   ] as const) {
     runRule(tls);
-    expect([tls, await ask()]).toEqual([tls, expected]);
+    expect([tls, await request()]).toEqual([tls, expected]);
   }
 });
 
@@ -159,33 +159,33 @@ test("a ServiceEntry's subjectAltNames hold where the rule names none", async ()
   await serveAs(["api.example"]);
   const entry = "subjectAltNames: [other.example]";
   runRule(`{ mode: SIMPLE, ${CA} }`, entry);
-  expect(await ask()).toBe("503");
+  expect(await request()).toBe("503");
   runRule(`{ mode: SIMPLE, ${CA}, subjectAltNames: [api.example] }`, entry);
-  expect(await ask()).toBe(ASKED);
+  expect(await request()).toBe(EXPECTED);
 });
 
 test("a certificate that its authority has revoked is refused where caCrl names the list", async () => {
   const { certificates } = await serveAs(["api.example"]);
   for (const [revoked, expected] of [
-    [[], ASKED],
+    [[], EXPECTED],
     [certificates, "503"],
   ] as const) {
     const name = `${revoked.length}.crl`;
-    writeFileSync(fileOf(name), await testRevocations(authority, revoked));
+    writeFileSync(fileOf(name), await testRevocations(ca, revoked));
     runRule(`{ mode: SIMPLE, ${CA}, caCrl: $/${name} }`);
-    expect(await ask()).toBe(expected);
+    expect(await request()).toBe(expected);
   }
 });
 
 test("proxyProtocol tells a server of its client before TLS begins", async () => {
   await serveAs(["api.example"]);
-  const heard: string[] = [];
+  const received: string[] = [];
   const behind = port;
   const balancer = createPlainServer((socket) => {
     socket.on("error", () => {});
     socket.once("data", (bytes: Buffer) => {
       const end = bytes.indexOf("\r\n") + 2;
-      heard.push(bytes.toString("latin1", 0, end));
+      received.push(bytes.toString("latin1", 0, end));
       socket.unshift(bytes.subarray(end));
       const on = connect(behind, HERE).on("error", () => {});
       socket.pipe(on).pipe(socket);
@@ -195,29 +195,29 @@ test("proxyProtocol tells a server of its client before TLS begins", async () =>
   ({ port } = balancer.address() as { port: number });
   const tls = `{ mode: SIMPLE, ${CA} }`;
   runRule(`${tls}, proxyProtocol: {}`);
-  expect(await ask()).toBe(ASKED);
-  expect(await ask("api.example", 5000)).toBe("api.example nobody false");
-  expect(heard[0]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 80\r\n$/);
-  expect(heard[1]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 5000\r\n$/);
+  expect(await request()).toBe(EXPECTED);
+  expect(await request("api.example", 5000)).toBe("api.example nobody false");
+  expect(received[0]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 80\r\n$/);
+  expect(received[1]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 5000\r\n$/);
   runRule(tls);
-  expect(await ask()).toBe("503"); // it takes the ClientHello for the header
+  expect(await request()).toBe("503"); // it takes the ClientHello for the header
   balancer.close();
 });
 
 test("a server that does not speak TLS gets no request", async () => {
-  let heard = "";
+  let received = "";
   const plain = createPlainServer((socket) => {
     socket.on("error", () => {});
     socket.on("data", (bytes) => {
-      heard += bytes.toString("latin1");
+      received += bytes.toString("latin1");
       socket.end("HTTP/1.1 400 Bad Request\r\n\r\n");
     });
   });
   await new Promise<void>((resolve) => plain.listen(0, HERE, () => resolve()));
   ({ port } = plain.address() as { port: number });
   runRule(`{ mode: SIMPLE, ${CA} }`);
-  expect(await ask()).toBe("503");
-  expect(heard).not.toContain("GET");
+  expect(await request()).toBe("503");
+  expect(received).not.toContain("GET");
   plain.close();
 });
 
@@ -226,18 +226,18 @@ test("the server is asked for the Host of each request, by connections that no o
   runRule(`{ mode: SIMPLE, ${CA} }`);
   const before = accepted;
   for (const host of ["a.w.example", "A.W.example:80", "b.w.example", "a.w.example"])
-    expect(await ask(host)).toBe(`${host.slice(0, 11).toLowerCase()} nobody http/1.1`);
+    expect(await request(host)).toBe(`${host.slice(0, 11).toLowerCase()} nobody http/1.1`);
   expect(accepted - before).toBe(2);
-  expect(await ask("elsewhere.example")).toBe("503");
-  expect(await ask("api.example")).toBe(ASKED);
+  expect(await request("elsewhere.example")).toBe("503");
+  expect(await request("api.example")).toBe(EXPECTED);
 });
 
 test("MUTUAL shows a certificate of ours, and a new one as soon as its files are replaced", async () => {
   await serveAs(["api.example"]);
   const files = "clientCertificate: $/client.pem, privateKey: $/client.key";
   runRule(`{ mode: MUTUAL, ${CA}, ${files} }`);
-  expect(await ask()).toBe("api.example URI:spiffe://client http/1.1");
-  const next = await testLeaf(authority, ["spiffe://next"]);
+  expect(await request()).toBe("api.example URI:spiffe://client http/1.1");
+  const next = await testLeaf(ca, ["spiffe://next"]);
   for (const [name, text] of [
     ["client.key", next.keyPem],
     ["client.pem", next.certificates.join("\n")],
@@ -246,24 +246,24 @@ test("MUTUAL shows a certificate of ours, and a new one as soon as its files are
     renameSync(fileOf("new"), fileOf(name));
   }
   await new Promise((resolve) => setTimeout(resolve, 1_100));
-  expect(await ask("api.example", 5000)).toBe("api.example URI:spiffe://next false");
+  expect(await request("api.example", 5000)).toBe("api.example URI:spiffe://next false");
 });
 
 test("credentialName stands for authorities, certificate and key", async () => {
   await serveAs(["api.example"]);
-  const { keyPem, certificates } = await testLeaf(authority, ["spiffe://named"]);
+  const { keyPem, certificates } = await testLeaf(ca, ["spiffe://named"]);
   mkdirSync(fileOf("partner"));
-  writeFileSync(fileOf("partner/ca.crt"), authority.pem);
+  writeFileSync(fileOf("partner/ca.crt"), ca.pem);
   writeFileSync(fileOf("partner/tls.crt"), certificates.join("\n"));
   writeFileSync(fileOf("partner/tls.key"), keyPem);
   for (const [tls, expected] of [
-    ["{ mode: SIMPLE, credentialName: partner }", ASKED],
+    ["{ mode: SIMPLE, credentialName: partner }", EXPECTED],
     ["{ mode: SIMPLE }", "503"],
     ["{ mode: SIMPLE, credentialName: nowhere }", "503"],
     ["{ mode: MUTUAL, credentialName: partner }", "api.example URI:spiffe://named http/1.1"],
   ] as const) {
     runRule(tls);
-    expect([tls, await ask()]).toEqual([tls, expected]);
+    expect([tls, await request()]).toEqual([tls, expected]);
   }
 });
 
@@ -280,7 +280,7 @@ test("an endpoint may be a socket in the host's file system, or beside it", asyn
     [`unix://${fileOf("none.sock")}`, "503"],
   ] as const) {
     runRule("{ mode: DISABLE }", "", "api.example", address);
-    expect([address, await ask()]).toEqual([address, expected]);
+    expect([address, await request()]).toEqual([address, expected]);
   }
   for (const one of servers) one.close();
 });

@@ -1,48 +1,48 @@
 // Fields of a DestinationRule's trafficPolicy that limit, eject and try again: what a client gets with each, and without it.
 // destination-rule.test.ts has the others.
 import { expect, test } from "bun:test";
-import { FAIL, OK, OutsideApp } from "../../../../test/support/mesh/external-app.ts";
+import { ExternalApp, FAIL, OK } from "../../../../test/support/mesh/external-app.ts";
 
 /** How many of `count` requests at once are refused, while the server answers none. */
-function refusedOf(app: OutsideApp, count: number): number {
+function refusedOf(app: ExternalApp, count: number): number {
   app.serve(0, undefined);
-  const clients = Array.from({ length: count }, () => app.ask());
+  const clients = Array.from({ length: count }, () => app.request());
   app.mesh.clock.pass(100);
   return clients.filter(({ text }) => text.startsWith("HTTP/1.1 503 ")).length;
 }
 
 /** Connections that a server gets for four requests, 1.5 s apart. */
-function connectionsOf(app: OutsideApp): number {
+function connectionsOf(app: ExternalApp): number {
   app.serve(0, OK);
   for (let i = 0; i < 4; i++) app.statusAfter(1_500);
   return app.connections[0]?.length ?? 0;
 }
 
 /** Seconds until a server that fails now and then is asked again: it was ejected, served well for 5 s, and was ejected once more. */
-function secondEjection(app: OutsideApp): number {
+function secondEjection(app: ExternalApp): number {
   app.serve(1, OK);
-  const secondsUntilAsked = (answer: string): number => {
-    const before = app.serve(0, answer).requestsTo(0);
-    let asked = 0;
-    for (; app.requestsTo(0) === before; asked++) app.statusAfter(100);
-    return Math.round(asked / 10);
+  const secondsUntilUsed = (response: string): number => {
+    const before = app.serve(0, response).requestsTo(0);
+    let requests = 0;
+    for (; app.requestsTo(0) === before; requests++) app.statusAfter(100);
+    return Math.round(requests / 10);
   };
-  secondsUntilAsked(FAIL);
-  secondsUntilAsked(OK);
+  secondsUntilUsed(FAIL);
+  secondsUntilUsed(OK);
   for (let i = 0; i < 50; i++) app.statusAfter(100);
-  secondsUntilAsked(FAIL);
-  return secondsUntilAsked(OK);
+  secondsUntilUsed(FAIL);
+  return secondsUntilUsed(OK);
 }
 
 /** Requests that a server which fails gets of `count`, one each `everyMs`. The other one answers. */
-function failuresOf(app: OutsideApp, count: number, everyMs: number): number {
+function failuresOf(app: ExternalApp, count: number, everyMs: number): number {
   app.serve(0, FAIL).serve(1, OK);
   for (let i = 0; i < count; i++) app.statusAfter(everyMs);
   return app.requestsTo(0);
 }
 
 /** Whether the same server got all requests with these paths or cookies. */
-function isSticky(app: OutsideApp, paths: readonly string[]): boolean {
+function isSticky(app: ExternalApp, paths: readonly string[]): boolean {
   app.serve(0, OK).serve(1, OK);
   for (const path of paths) app.statusAfter(20, path);
   return app.requestsTo(0) * app.requestsTo(1) === 0;
@@ -58,15 +58,15 @@ spec:
   http: [{ retries: { attempts: 1, retryOn: 5xx, backoff: 1s }, route: [{ destination: { host: out.example } }] }]
 `;
 /** Requests that a server which always fails gets for twenty at once that may be tried again. */
-function triesOf(app: OutsideApp): number {
+function triesOf(app: ExternalApp): number {
   app.serve(0, FAIL);
-  for (let i = 0; i < 20; i++) app.ask();
+  for (let i = 0; i < 20; i++) app.request();
   app.mesh.clock.pass(5_000);
   return app.requestsTo(0);
 }
 
 /** Requests that a server gets for one that fails, a second after ten good ones. */
-function triesAfterOthers(app: OutsideApp): number {
+function triesAfterOthers(app: ExternalApp): number {
   app.serve(0, OK);
   for (let i = 0; i < 10; i++) app.statusAfter(100);
   app.serve(0, FAIL).statusAfter(5_000);
@@ -90,7 +90,7 @@ const CASES: readonly Case[] = [
     "connectionPool.tcp.connectTimeout",
     "{ connectionPool: { tcp: { connectTimeout: 1s } } }",
     "{}",
-    (policy) => new OutsideApp(policy).vanish(0).statusAfter(5_000),
+    (policy) => new ExternalApp(policy).vanish(0).statusAfter(5_000),
     "503",
     undefined,
   ],
@@ -98,7 +98,7 @@ const CASES: readonly Case[] = [
     "connectionPool.http.http1MaxPendingRequests",
     "{ connectionPool: { tcp: { maxConnections: 1 }, http: { http1MaxPendingRequests: 1 } } }",
     "{ connectionPool: { tcp: { maxConnections: 1 } } }",
-    (policy) => refusedOf(new OutsideApp(policy), 3),
+    (policy) => refusedOf(new ExternalApp(policy), 3),
     1,
     0,
   ],
@@ -106,7 +106,7 @@ const CASES: readonly Case[] = [
     "connectionPool.http.http2MaxRequests",
     pool("http2MaxRequests: 2"),
     "{}",
-    (policy) => refusedOf(new OutsideApp(policy), 3),
+    (policy) => refusedOf(new ExternalApp(policy), 3),
     1,
     0,
   ],
@@ -114,7 +114,7 @@ const CASES: readonly Case[] = [
     "connectionPool.http.maxRetries",
     pool("maxRetries: 1"),
     "{}",
-    (policy) => triesOf(new OutsideApp(policy, 1, RETRIES)),
+    (policy) => triesOf(new ExternalApp(policy, 1, RETRIES)),
     21,
     24,
   ],
@@ -122,7 +122,7 @@ const CASES: readonly Case[] = [
     "retryBudget.percent",
     "{ retryBudget: { percent: 50 } }",
     "{}",
-    (policy) => triesOf(new OutsideApp(policy, 1, RETRIES)),
+    (policy) => triesOf(new ExternalApp(policy, 1, RETRIES)),
     30,
     24,
   ],
@@ -130,7 +130,7 @@ const CASES: readonly Case[] = [
     "retryBudget.minRetryConcurrency",
     "{ retryBudget: { percent: 0, minRetryConcurrency: 7 } }",
     "{ retryBudget: { percent: 0 } }",
-    (policy) => triesOf(new OutsideApp(policy, 1, RETRIES)),
+    (policy) => triesOf(new ExternalApp(policy, 1, RETRIES)),
     27,
     23,
   ],
@@ -138,7 +138,7 @@ const CASES: readonly Case[] = [
     "retryBudget.budgetInterval",
     "{ retryBudget: { percent: 50, minRetryConcurrency: 0, budgetInterval: 10s } }",
     "{ retryBudget: { percent: 50, minRetryConcurrency: 0 } }",
-    (policy) => triesAfterOthers(new OutsideApp(policy, 1, RETRIES)),
+    (policy) => triesAfterOthers(new ExternalApp(policy, 1, RETRIES)),
     2,
     1,
   ],
@@ -146,7 +146,7 @@ const CASES: readonly Case[] = [
     "connectionPool.http.idleTimeout",
     pool("idleTimeout: 1s"),
     "{}",
-    (policy) => connectionsOf(new OutsideApp(policy)),
+    (policy) => connectionsOf(new ExternalApp(policy)),
     4,
     1,
   ],
@@ -154,7 +154,7 @@ const CASES: readonly Case[] = [
     "outlierDetection.baseEjectionTime",
     eject(", baseEjectionTime: 2s"),
     eject(""),
-    (policy) => failuresOf(new OutsideApp(policy, 2), 20, 1_000) > 1,
+    (policy) => failuresOf(new ExternalApp(policy, 2), 20, 1_000) > 1,
     true,
     false,
   ],
@@ -162,7 +162,7 @@ const CASES: readonly Case[] = [
     "outlierDetection.interval",
     eject(", baseEjectionTime: 2s, interval: 4s"),
     eject(", baseEjectionTime: 2s"),
-    (policy) => secondEjection(new OutsideApp(policy, 2)),
+    (policy) => secondEjection(new ExternalApp(policy, 2)),
     2,
     4,
   ],
@@ -170,7 +170,7 @@ const CASES: readonly Case[] = [
     "outlierDetection.minHealthPercent",
     eject(", minHealthPercent: 60"),
     eject(""),
-    (policy) => failuresOf(new OutsideApp(policy, 2), 20, 20) > 2,
+    (policy) => failuresOf(new ExternalApp(policy, 2), 20, 20) > 2,
     true,
     false,
   ],
@@ -178,7 +178,7 @@ const CASES: readonly Case[] = [
     "loadBalancer.consistentHash.httpQueryParameterName",
     "{ loadBalancer: { consistentHash: { httpQueryParameterName: user } } }",
     "{}",
-    (policy) => isSticky(new OutsideApp(policy, 2), SAME_USER),
+    (policy) => isSticky(new ExternalApp(policy, 2), SAME_USER),
     true,
     false,
   ],
@@ -186,7 +186,7 @@ const CASES: readonly Case[] = [
     "loadBalancer.consistentHash.useSourceIp",
     "{ loadBalancer: { consistentHash: { useSourceIp: true } } }",
     "{}",
-    (policy) => isSticky(new OutsideApp(policy, 2), SAME_USER),
+    (policy) => isSticky(new ExternalApp(policy, 2), SAME_USER),
     true,
     false,
   ],

@@ -7,7 +7,7 @@ const ADDRESSES = ["192.0.2.1", "192.0.2.2"] as const;
 const PORTS = [5000, 6000] as const;
 
 /** Where 40 connections of a caller in us/a go, as `1:5000` for port 5000 of the first address: each place that got more than one in ten. */
-function placesOf(
+function targetsOf(
   first: string,
   how: "endpoints" | "WorkloadEntry",
   nearest = "topology.istio.io/network",
@@ -60,7 +60,7 @@ ${how === "endpoints" ? "" : entries.join("")}`,
   }
   return [...seen]
     .filter(([, count]) => count > 4)
-    .map(([place]) => place)
+    .map(([target]) => target)
     .sort()
     .join(" ");
 }
@@ -73,8 +73,8 @@ for (const how of ["endpoints", "WorkloadEntry"] as const)
       [", weight: 50", "1:5000"],
       [", network: near", "1:5000"],
     ] as const)
-      expect([first, placesOf(first, how)]).toEqual([first, expected]);
+      expect([first, targetsOf(first, how)]).toEqual([first, expected]);
     const region = "topology.kubernetes.io/region";
-    expect(placesOf("", how, region)).toBe("1:5000 2:5000");
-    expect(placesOf(", locality: us/a", how, region)).toBe("1:5000");
+    expect(targetsOf("", how, region)).toBe("1:5000 2:5000");
+    expect(targetsOf(", locality: us/a", how, region)).toBe("1:5000");
   });

@@ -10,7 +10,7 @@ import { findingsOf } from "../../checks/all-checks.ts";
 import { confinedIn } from "../callers.ts";
 import { nftChainsOf, parseSaved } from "../firewall.ts";
 import { readHost, readKernel } from "../host.ts";
-import { askResolver, readResolvConf } from "../names.ts";
+import { queryResolver, readResolvConf } from "../names.ts";
 import { openFilesMaxOf, readProcess, readProcesses } from "../processes.ts";
 import { runProgram } from "../program.ts";
 import { addressOf, listenersAt, readListening } from "../sockets.ts";
@@ -87,19 +87,19 @@ test("what iptables-save prints becomes tables, chains and rules", () => {
 
 test("what nft lists becomes chains with what they do", () => {
   const base = { type: "nat", hook: "output", priority: -150, policy: "accept" };
-  const asking = 'ct status dnat ip daddr @drop counter comment "no redirect here"';
+  const dnatRule = 'ct status dnat ip daddr @drop counter comment "no redirect here"';
   const chains = [
-    { name: "out", base, rules: [asking, "tcp dport vmap { 80 : jump way, 81 : return }"] },
+    { name: "out", base, rules: [dnatRule, "tcp dport vmap { 80 : jump way, 81 : return }"] },
     { name: "way", rules: ["tcp dport 80 redirect to :1"] },
   ];
   expect(nftChainsOf({ name: "inet mine", isDormant: false, chains, sets: new Map() })).toEqual([
     {
       ...{ table: "inet mine", name: "out", hook: "output", type: "nat", priority: -150 },
-      ...{ turns: [], calls: ["way"] },
+      ...{ verdicts: [], calls: ["way"] },
     },
     {
       ...{ table: "inet mine", name: "way", hook: undefined, type: undefined, priority: undefined },
-      ...{ turns: ["redirect"], calls: [] },
+      ...{ verdicts: ["redirect"], calls: [] },
     },
   ]);
 });
@@ -127,7 +127,7 @@ test("a resolver's answer is told from garbage and from other people's; silence 
     const { id = 0, questions = [] } = decode(bytes);
     const [{ name = "" } = {}] = questions;
     if (name === "silent.test") return;
-    const say = (more: number, data: string) =>
+    const reply = (more: number, data: string) =>
       resolver.send(
         encode({
           ...{ type: "response", id: (id + more) & 0xffff, flags: 0, questions },
@@ -137,15 +137,22 @@ test("a resolver's answer is told from garbage and from other people's; silence 
         from.address,
       );
     resolver.send("no DNS", from.port, from.address);
-    say(1, "192.0.2.9");
-    say(0, "192.0.2.1");
+    reply(1, "192.0.2.9");
+    reply(0, "192.0.2.1");
   });
   await new Promise<void>((resolve) => resolver.bind(0, "127.0.0.1", resolve));
   const { port } = resolver.address();
-  const ask = (name: string, timeoutMs = 30_000) =>
-    askResolver("127.0.0.1", { name, type: "A" }, timeoutMs, port);
-  expect(await ask("a.test")).toEqual({ is: "answer", code: "NOERROR", addresses: ["192.0.2.1"] });
-  expect(await ask("silent.test", 200)).toEqual({ is: "silence", why: "no answer within 200 ms" });
+  const query = (name: string, timeoutMs = 30_000) =>
+    queryResolver("127.0.0.1", { name, type: "A" }, timeoutMs, port);
+  expect(await query("a.test")).toEqual({
+    is: "answer",
+    code: "NOERROR",
+    addresses: ["192.0.2.1"],
+  });
+  expect(await query("silent.test", 200)).toEqual({
+    is: "silence",
+    why: "no answer within 200 ms",
+  });
   resolver.close();
 });
 

@@ -11,9 +11,9 @@ import { h, setAttribute, setText } from "../ui/dom.ts";
 import {
   agoText,
   bytesText,
-  HEALTH_WORDS,
+  HEALTH_LABELS,
   isQuiet,
-  LOCK_WORDS,
+  MTLS_LABELS,
   msText,
   nameOf,
   outcomeText,
@@ -21,9 +21,9 @@ import {
   refusedText,
   successText,
 } from "../ui/format.ts";
-import { changeLink, placeLink } from "../ui/parts.ts";
+import { changeLink, namedResourceLink } from "../ui/parts.ts";
 import { recordingLink } from "../views/recordings.ts";
-import { Whys } from "./why.ts";
+import { DenialExplanations } from "./denial-explanations.ts";
 
 export interface DetailEvents {
   onClose(): void;
@@ -35,7 +35,7 @@ export class Detail {
   readonly id: string;
   readonly #events: DetailEvents;
   readonly #state = h("span", { class: "state" });
-  readonly #whys = new Whys();
+  readonly #whys = new DenialExplanations();
   readonly #figures = h("dl", { class: "figures" });
   readonly #calls = h("div", { class: "calls" });
   readonly #stored = h("div", { class: "stored" });
@@ -74,7 +74,7 @@ export class Detail {
   show(graph: GraphView): void {
     const node = graph.nodes.find(({ id }) => id === this.id);
     if (node === undefined) return;
-    setText(this.#state, HEALTH_WORDS[node.health]);
+    setText(this.#state, HEALTH_LABELS[node.health]);
     setAttribute(this.#state, "data-health", node.health);
     this.#figures.replaceChildren(...figuresOf(node));
     const names = new Map(graph.nodes.map((one) => [one.id, one]));
@@ -102,16 +102,16 @@ export class Detail {
         node === undefined ? "?" : nameOf(node),
       );
       if (node !== undefined) button.addEventListener("click", () => this.#events.onSelect(node));
-      const words =
+      const summary =
         edge.health === "idle"
           ? "no traffic"
-          : `${rateText(edge.figures)} · ${outcomeText(edge.figures)} · ${LOCK_WORDS[edge.mtls]}`;
+          : `${rateText(edge.figures)} · ${outcomeText(edge.figures)} · ${MTLS_LABELS[edge.mtls]}`;
       const problem =
         edge.problem === undefined ? undefined : h("span", { class: "problem" }, edge.problem);
       return h(
         "li",
         { "data-health": edge.health },
-        h("span", { class: "row" }, button, words),
+        h("span", { class: "row" }, button, summary),
         problem,
         problem && recordingLink(edge),
         this.#whys.show(edge),
@@ -144,7 +144,7 @@ export class Detail {
             "li",
             {},
             h("span", { class: "kind" }, kind),
-            h("span", { class: "mono" }, placeLink(kind, title)),
+            h("span", { class: "mono" }, namedResourceLink(kind, title)),
           ),
         ),
       ),

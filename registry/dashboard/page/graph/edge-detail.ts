@@ -2,7 +2,7 @@
 import type { EdgeView, GraphView } from "../../../../agent/api/session/edges.ts";
 import { addressWith, link } from "../ui/address.ts";
 import { h, setAttribute, setText } from "../ui/dom.ts";
-import { HEALTH_WORDS, LOCK_WORDS, nameOf } from "../ui/format.ts";
+import { HEALTH_LABELS, MTLS_LABELS, nameOf } from "../ui/format.ts";
 import { recordingLink } from "../views/recordings.ts";
 import { type DetailEvents, figuresOf } from "./detail.ts";
 
@@ -45,9 +45,9 @@ export class EdgeDetail {
   show(graph: GraphView): void {
     const edge = graph.edges.find(({ id }) => id === this.id);
     if (edge === undefined) return;
-    setText(this.#state, HEALTH_WORDS[edge.health]);
+    setText(this.#state, HEALTH_LABELS[edge.health]);
     setAttribute(this.#state, "data-health", edge.health);
-    setText(this.#where, `${edge.protocol.toUpperCase()}, ${LOCK_WORDS[edge.mtls]}`);
+    setText(this.#where, `${edge.protocol.toUpperCase()}, ${MTLS_LABELS[edge.mtls]}`);
     this.#figures.replaceChildren(...figuresOf(edge));
     setText(this.#problem, edge.problem ?? "");
   }

@@ -23,7 +23,7 @@ const LOOP_WIDTH = 24;
 
 /** Routes for ranks from top to bottom. Ranks from left to right are mirrored at the diagonal, and the result is mirrored back. */
 export class EdgeRoutes {
-  readonly #turned: (point: Point) => Point;
+  readonly #transposed: (point: Point) => Point;
   /** Half of a card's size. */
   readonly #half: Point;
   /** Half of a rank's height, by its centre. A rank without cards and labels has no entry. */
@@ -35,40 +35,41 @@ export class EdgeRoutes {
     cards: Size & { readonly centres: readonly Point[] },
     labels: Size & { readonly centres: readonly Point[] },
   ) {
-    const turned = (point: Point): Point => (rankdir === "TB" ? point : { x: point.y, y: point.x });
-    const halfOf = ({ width, height }: Size): Point => turned({ x: width / 2, y: height / 2 });
-    this.#turned = turned;
+    const transposed = (point: Point): Point =>
+      rankdir === "TB" ? point : { x: point.y, y: point.x };
+    const halfOf = ({ width, height }: Size): Point => transposed({ x: width / 2, y: height / 2 });
+    this.#transposed = transposed;
     this.#half = halfOf(cards);
-    for (const { y } of labels.centres.map(turned)) this.#ranks.set(y, halfOf(labels).y);
-    for (const { y } of cards.centres.map(turned)) this.#ranks.set(y, this.#half.y + STRAIGHT);
+    for (const { y } of labels.centres.map(transposed)) this.#ranks.set(y, halfOf(labels).y);
+    for (const { y } of cards.centres.map(transposed)) this.#ranks.set(y, this.#half.y + STRAIGHT);
   }
 
   /** From card to card, by their centres. `through`: dagre's point in each rank between them. */
   between(source: Point, through: readonly Point[], destination: Point): Line {
-    const [from, to] = [this.#turned(source), this.#turned(destination)];
+    const [from, to] = [this.#transposed(source), this.#transposed(destination)];
     const way = Math.sign(to.y - from.y);
-    const inner = through.map(this.#turned).flatMap(({ x, y }) => {
+    const inner = through.map(this.#transposed).flatMap(({ x, y }) => {
       const half = this.#ranks.get(y);
       return half === undefined ? { x, y } : [-half, half].map((by) => ({ x, y: y + way * by }));
     });
     const start = this.#port(from, inner[0] ?? to, way);
     const end = this.#port(to, inner.at(-1) ?? from, -way);
-    return smoothed([...start, ...inner, ...end.reverse()]).map(this.#turned);
+    return smoothed([...start, ...inner, ...end.reverse()]).map(this.#transposed);
   }
 
   /** A call to oneself: out to its label, which dagre puts beside the card, and back. dagre's own points do not touch the card. */
   loop(card: Point, label: Point): Line {
-    const { x, y } = this.#turned(card);
+    const { x, y } = this.#transposed(card);
     const side = x + this.#half.x;
     // The curve reaches three quarters of the way to its control points.
-    const far = side + ((this.#turned(label).x - side) * 4) / 3;
+    const controlX = side + ((this.#transposed(label).x - side) * 4) / 3;
     const [top, bottom] = [y - LOOP_WIDTH / 2, y + LOOP_WIDTH / 2];
     return [
       { x: side, y: top },
-      { x: far, y: top },
-      { x: far, y: bottom },
+      { x: controlX, y: top },
+      { x: controlX, y: bottom },
       { x: side, y: bottom },
-    ].map(this.#turned);
+    ].map(this.#transposed);
   }
 
   /** The straight piece at a card. A line that leads further aside starts further aside, so the lines of a card do not cross there. */

@@ -1,7 +1,7 @@
 // One node of the drawing: a button with its name, and a line of figures.
 import type { NodeView } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "../ui/dom.ts";
-import { counted, HEALTH_WORDS, nameOf, rateText, shortenedName } from "../ui/format.ts";
+import { counted, HEALTH_LABELS, nameOf, rateText, shortenedName } from "../ui/format.ts";
 import type { Point } from "./edge-route.ts";
 import { figuresText } from "./graph-edge.ts";
 import { GROUP } from "./graph-scope.ts";
@@ -15,7 +15,11 @@ export interface DrawnNode {
   update(node: NodeView, isCalling: boolean, members?: readonly NodeView[]): void;
 }
 
-export function drawNode(node: NodeView, { x, y }: Point, { card, isCrowded }: Layout): DrawnNode {
+export function drawNode(
+  node: NodeView,
+  { x, y }: Point,
+  { card, isCompact: isCrowded }: Layout,
+): DrawnNode {
   const { width, height } = card;
   const [left, top, baseline] = [x - width / 2, y - height / 2, isCrowded ? 24 : 27];
   const sub = svg("text", { class: "sub", x: left + 18, y: top + 48, "aria-hidden": "true" });
@@ -38,7 +42,7 @@ export function drawNode(node: NodeView, { x, y }: Point, { card, isCrowded }: L
     setAttribute(element, "data-kind", now.kind);
     setText(sub, figures);
     setText(sign, SIGNS[now.health]);
-    setAttribute(element, "aria-label", `${nameOf(now)}: ${HEALTH_WORDS[now.health]}, ${figures}`);
+    setAttribute(element, "aria-label", `${nameOf(now)}: ${HEALTH_LABELS[now.health]}, ${figures}`);
     setText(title, `${now.name}${now.namespace === "" ? "" : `.${now.namespace}`}\n${figures}`);
   };
   return { element, sub, update };
@@ -53,13 +57,13 @@ const groupLine = ({ figures, health }: NodeView, members: readonly NodeView[]):
 
 const figuresLine = (node: NodeView, isCalling: boolean): string => {
   const { figures, health, versions } = node;
-  const shown = versions.length > 1 ? ` · ${versions.length} versions` : "";
+  const versionsText = versions.length > 1 ? ` · ${versions.length} versions` : "";
   if (health === "idle")
     return node.kind === "host" || node.kind === "outside"
       ? KIND_WORDS[node.kind]
-      : `${isCalling ? "only calls others" : "no traffic"}${shown}`;
+      : `${isCalling ? "only calls others" : "no traffic"}${versionsText}`;
   // The card has room for one of the two shares.
   const hidden = health === "failing" ? { refusedRatio: 0 } : { successRatio: undefined };
-  return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${shown}`;
+  return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${versionsText}`;
 };
 const KIND_WORDS = { host: "processes of no workload", outside: "not of this mesh" } as const;

@@ -3,7 +3,7 @@ import type { EdgeView, Figures } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "../ui/dom.ts";
 import {
   isQuiet,
-  LOCK_WORDS,
+  MTLS_LABELS,
   msText,
   outcomeText,
   rateText,
@@ -34,7 +34,7 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
     stroke,
     svg("path", { class: "head", d: headAt(placed.line) }),
   );
-  const words = svg("text", { x: 12, y: 4, "text-anchor": "middle" });
+  const labelText = svg("text", { x: 12, y: 4, "text-anchor": "middle" });
   const { width, height } = PILL;
   const key = lock();
   key.element.setAttribute("transform", `translate(${-width / 2 + 8} -7)`);
@@ -44,14 +44,14 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
     title,
     svg("rect", { x: -width / 2, y: -height / 2, width, height, rx: height / 2 }),
     key.element,
-    words,
+    labelText,
   );
   const update = (now: EdgeView): void => {
     for (const one of [line, element]) setAttribute(one, "data-health", now.health);
     setAttribute(stroke, "stroke-width", thickness(now).toFixed(1));
     key.show(now.mtls);
-    setText(words, labelOf(now));
-    setText(title, toldOf(now));
+    setText(labelText, labelOf(now));
+    setText(title, tooltipOf(now));
   };
   return { element, line, update };
 }
@@ -71,11 +71,11 @@ const labelOf = ({ health, figures, problem }: EdgeView): string => {
 export const figuresText = (figures: Figures): string =>
   isQuiet(figures) ? rateText(figures) : `${rateText(figures)} · ${outcomeText(figures)}`;
 
-const toldOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
+const tooltipOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
   const { p50Ms, p95Ms, p99Ms } = figures;
   const lines = [
     problem,
-    `${protocol.toUpperCase()}, ${LOCK_WORDS[mtls]}`,
+    `${protocol.toUpperCase()}, ${MTLS_LABELS[mtls]}`,
     `${rateText(figures)}, success ${successText(figures)}, refused ${refusedText(figures)}`,
     p50Ms === undefined
       ? undefined
@@ -96,7 +96,7 @@ function headAt(line: Line): string {
   const before = line.at(-2);
   if (end === undefined || before === undefined) return "";
   const angle = Math.atan2(end.y - before.y, end.x - before.x);
-  const corner = (turn: number): string =>
-    `${(end.x - 9 * Math.cos(angle + turn)).toFixed(1)},${(end.y - 9 * Math.sin(angle + turn)).toFixed(1)}`;
+  const corner = (offset: number): string =>
+    `${(end.x - 9 * Math.cos(angle + offset)).toFixed(1)},${(end.y - 9 * Math.sin(angle + offset)).toFixed(1)}`;
   return `M${end.x.toFixed(1)},${end.y.toFixed(1)}L${corner(0.45)}L${corner(-0.45)}Z`;
 }

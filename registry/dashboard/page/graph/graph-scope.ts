@@ -6,7 +6,7 @@ import type {
   Health,
   NodeView,
 } from "../../../../agent/api/session/edges.ts";
-import { TROUBLE } from "../ui/format.ts";
+import { HEALTH_ORDER } from "../ui/format.ts";
 
 /** More nodes with traffic than this are grouped, unless the user chooses otherwise. */
 const UNGROUPED_MAX = 40;
@@ -57,7 +57,8 @@ export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scop
   const groups = new Map([...all].filter(([, members]) => members.length > 1));
   const groupOf = new Map([...groups].flatMap(([id, members]) => members.map((m) => [m.id, id])));
   const was = new Set(before?.edges.map(({ id }) => id));
-  const rank = ({ id, health }: EdgeView): number => 2 * TROUBLE[health] + (was.has(id) ? 0 : 1);
+  const rank = ({ id, health }: EdgeView): number =>
+    2 * HEALTH_ORDER[health] + (was.has(id) ? 0 : 1);
   const between = foldedEdges(edges, groupOf).sort((a, b) => rank(a) - rank(b));
   const kept = between.slice(0, DRAWN_EDGES_MAX);
   const [keptEnds, allEnds] = [endsOf(kept), endsOf(between)];
@@ -120,10 +121,10 @@ const byPrefix: Grouping = ({ kind, name }) =>
   kind === "host" ? "(hosts)" : `${name.split(/[-._]/)[0]}*`;
 const ungrouped: Grouping = () => "";
 
-function groupingOf(nodes: readonly NodeView[], edges: readonly EdgeView[], asked?: string) {
-  if (asked === "namespace") return byNamespace;
-  if (asked === "prefix") return byPrefix;
-  if (asked === "none" || endsOf(edges).size <= UNGROUPED_MAX) return ungrouped;
+function groupingOf(nodes: readonly NodeView[], edges: readonly EdgeView[], requested?: string) {
+  if (requested === "namespace") return byNamespace;
+  if (requested === "prefix") return byPrefix;
+  if (requested === "none" || endsOf(edges).size <= UNGROUPED_MAX) return ungrouped;
   const services = nodes.filter(({ kind }) => kind === "service");
   // A grouping helps if no group holds most services, and if it leaves far fewer nodes.
   const helps = (keyOf: Grouping): boolean => {
@@ -134,7 +135,10 @@ function groupingOf(nodes: readonly NodeView[], edges: readonly EdgeView[], aske
 }
 
 const worstOf = (edges: readonly EdgeView[]): Health =>
-  edges.reduce<Health>((a, { health }) => (TROUBLE[health] < TROUBLE[a] ? health : a), "idle");
+  edges.reduce<Health>(
+    (a, { health }) => (HEALTH_ORDER[health] < HEALTH_ORDER[a] ? health : a),
+    "idle",
+  );
 
 /** `arriving` includes the calls between its members, so a group never hides a failure. */
 const groupNode = (id: string, arriving: readonly EdgeView[]): NodeView => ({
@@ -155,10 +159,10 @@ function foldedEdges(edges: readonly EdgeView[], groupOf: ReadonlyMap<string, st
     const [first] = same;
     if (first === undefined || same.length === 1) return same;
     const health = worstOf(same);
-    const troubled = same.filter(({ problem }) => problem !== undefined).length;
+    const problemCount = same.filter(({ problem }) => problem !== undefined).length;
     const locks = new Set(same.map(({ mtls }) => mtls).filter((mtls) => mtls !== "unknown"));
     const mtls = locks.size > 1 ? "some" : ([...locks][0] ?? "unknown");
-    const problem = troubled === 0 ? undefined : `${troubled} of ${same.length} edges`;
+    const problem = problemCount === 0 ? undefined : `${problemCount} of ${same.length} edges`;
     return { ...first, health, mtls, problem, figures: summed(same) };
   });
 }

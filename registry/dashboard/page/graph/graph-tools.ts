@@ -48,10 +48,10 @@ export class GraphTools {
     choice("window", "Time window", WINDOWS),
     this.#hops,
   ];
-  readonly #shown = h("span");
+  readonly #summary = h("span");
   readonly #hidden = h("strong", { class: "state", "data-health": "failing" });
   readonly #all = h("a", {}, "Show the whole mesh");
-  readonly #line = h("p", { class: "scope", hidden: true }, this.#shown, this.#hidden, this.#all);
+  readonly #line = h("p", { class: "scope", hidden: true }, this.#summary, this.#hidden, this.#all);
   readonly #missing = h("p", { class: "caution" });
 
   constructor() {
@@ -86,7 +86,7 @@ export class GraphTools {
       groups.size > 0 && `Select a group to open it.`,
       cut > 0 && `${counted(cut, "more edge")} not drawn: filter, group or focus.`,
     ];
-    setText(this.#shown, parts.filter(Boolean).join(" "));
+    setText(this.#summary, parts.filter(Boolean).join(" "));
     setText(this.#hidden, hidden > 0 ? `${counted(hidden, "failing edge")} hidden.` : "");
     setText(this.#missing, graph.notes.missing?.join(" ") ?? "");
     this.#all.hidden = !isPart && focus === undefined && scope.open === undefined;

@@ -19,7 +19,7 @@ import { Overview } from "./overview.ts";
 export const GRAPH: ViewKind = { path: "", title: "Graph", open: (closed) => new Graph(closed) };
 
 /** What is stored of a chosen service is asked for again this often. */
-const STORED_AGAIN_MS = 10_000;
+const STORED_REFRESH_MS = 10_000;
 const NO_SELECTION = { node: undefined, edge: undefined };
 
 const openGroup = (id: string): void =>
@@ -83,20 +83,20 @@ class Graph implements View {
     this.#overview.show(live, part.edges);
     this.#showSelection(graph, node, edge);
     this.#detail?.show(graph);
-    if (Date.now() - this.#storedAtMs > STORED_AGAIN_MS) this.#loadStored();
+    if (Date.now() - this.#storedAtMs > STORED_REFRESH_MS) this.#loadStored();
     this.#showEmpty(graph, part);
   }
 
   /** The address's scope. If that hides the selection, the graph focuses on the selection instead. */
   #scope(graph: GraphView, node?: NodeView, edge?: EdgeView): { scope: Scope; part: Scoped } {
     const before = this.#scoped?.drawn;
-    const asked = scopeOf(this.#params);
-    const part = scoped(graph, asked, before);
+    const requested = scopeOf(this.#params);
+    const part = scoped(graph, requested, before);
     const wanted = (node ?? edge)?.id;
     const { nodes, edges } = part.drawn;
     if (wanted === undefined || [...nodes, ...edges].some(({ id }) => id === wanted))
-      return { scope: asked, part };
-    const scope = { focus: edge?.destination ?? wanted, group: asked.group };
+      return { scope: requested, part };
+    const scope = { focus: edge?.destination ?? wanted, group: requested.group };
     return { scope, part: scoped(graph, scope, before) };
   }
 
@@ -109,8 +109,8 @@ class Graph implements View {
   }
 
   #showSelection(graph: GraphView, node?: NodeView, edge?: EdgeView): void {
-    const asked = this.#params.get("node") ?? this.#params.get("edge");
-    const selected = asked === null ? "" : `${asked} ${(node ?? edge) !== undefined}`;
+    const requested = this.#params.get("node") ?? this.#params.get("edge");
+    const selected = requested === null ? "" : `${requested} ${(node ?? edge) !== undefined}`;
     if (selected === this.#selected) return;
     if (this.#selected === "") this.#opener = document.activeElement;
     this.#selected = selected;
@@ -118,7 +118,7 @@ class Graph implements View {
     this.#drawing.select((node ?? edge)?.id);
     const events = { onClose: () => choose(undefined), onSelect: choose };
     this.#detail = node ? new Detail(node, events) : edge && new EdgeDetail(edge, graph, events);
-    const missing = asked === null ? undefined : missingPanel(asked);
+    const missing = requested === null ? undefined : missingPanel(requested);
     this.#side.replaceChildren(this.#detail?.element ?? missing ?? this.#overview.element);
     this.#side.scrollTop = 0;
     this.#storedAtMs = 0;

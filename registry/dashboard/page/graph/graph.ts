@@ -8,7 +8,7 @@ import { type DrawnEdge, drawEdge } from "./graph-edge.ts";
 import { type Layout, layoutOf, NARROW_WIDTH, NODE, shapeOf } from "./layout.ts";
 import { Viewport } from "./viewport.ts";
 
-const QUIET_SHOWN_MAX = 30;
+const QUIET_LISTED_MAX = 30;
 
 export interface GraphEvents {
   onSelect(node: NodeView): void;
@@ -98,7 +98,7 @@ export class GraphDrawing {
   select(id: string | undefined): void {
     this.#selected = id;
     this.#emphasize();
-    if (this.#layout?.isCrowded) this.#frame(id);
+    if (this.#layout?.isCompact) this.#frame(id);
   }
 
   /** What does not match steps back. */
@@ -155,7 +155,7 @@ export class GraphDrawing {
       svg("g", { class: "cards" }, ...cards),
       svg("g", { class: "labels" }, ...labels),
     );
-    root.classList.toggle("crowded", layout.isCrowded);
+    root.classList.toggle("crowded", layout.isCompact);
     this.#showQuiet(layout.quiet);
     this.#viewport.show(layout.width, layout.height);
   }
@@ -165,12 +165,12 @@ export class GraphDrawing {
     if (quiet.length === 0) return;
     this.#quiet.replaceChildren(
       h("span", {}, "Without traffic:"),
-      ...quiet.slice(0, QUIET_SHOWN_MAX).map((node) => {
+      ...quiet.slice(0, QUIET_LISTED_MAX).map((node) => {
         const chip = h("button", { type: "button", class: "chip" }, node.name);
         chip.addEventListener("click", () => this.#events.onSelect(node));
         return chip;
       }),
-      quiet.length > QUIET_SHOWN_MAX ? `and ${quiet.length - QUIET_SHOWN_MAX} more` : "",
+      quiet.length > QUIET_LISTED_MAX ? `and ${quiet.length - QUIET_LISTED_MAX} more` : "",
     );
   }
 

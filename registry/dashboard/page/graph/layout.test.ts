@@ -86,7 +86,10 @@ const distance = (point: Point, centre: Point, { width, height }: Size): number 
   Math.max(Math.abs(point.x - centre.x) - width / 2, Math.abs(point.y - centre.y) - height / 2);
 
 /** Lines that touch another card or label, or that miss their own. */
-function faultsOf({ nodes, edges, card, isCrowded }: Layout, calls: readonly EdgeView[]): string[] {
+function faultsOf(
+  { nodes, edges, card, isCompact: isCrowded }: Layout,
+  calls: readonly EdgeView[],
+): string[] {
   // A group's pile juts out by 5 pixels. In a crowd, labels have no room of their own.
   const boxes = [
     ...[...nodes].map(([id, at]) => ({ id, at, size: card, gap: 7 })),

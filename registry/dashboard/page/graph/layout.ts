@@ -24,7 +24,7 @@ export interface Layout {
   readonly height: number;
   readonly rankdir: "LR" | "TB";
   /** Cards hold only a name, and labels have no room of their own. */
-  readonly isCrowded: boolean;
+  readonly isCompact: boolean;
   readonly card: Size;
   /** Centres. */
   readonly nodes: ReadonlyMap<string, Point>;
@@ -43,82 +43,82 @@ export function layoutOf(graph: GraphView, stage: Size): Layout {
   const zoomOf = ({ width, height }: Layout): number =>
     Math.min(stage.width / width, stage.height / height);
   const larger = (a: Layout, b: Layout): Layout => (zoomOf(a) >= zoomOf(b) ? a : b);
-  const crowdedAcross = () => layoutTowards("LR", graph, stage.width < NARROW_WIDTH ? 36 : 150);
-  if (graph.edges.length > LABELLED_EDGES_MAX) return crowdedAcross();
+  const compactAcross = () => layoutTowards("LR", graph, stage.width < NARROW_WIDTH ? 36 : 150);
+  if (graph.edges.length > LABELLED_EDGES_MAX) return compactAcross();
   const labelled = larger(layoutTowards("LR", graph), layoutTowards("TB", graph));
   if (!(zoomOf(labelled) < LABELLED_ZOOM_MIN)) return labelled;
-  return larger(crowdedAcross(), layoutTowards("TB", graph, 48));
+  return larger(compactAcross(), layoutTowards("TB", graph, 48));
 }
 
 /** The same services stand in the same places, whatever is busiest or broken now. `crowdedGap`: between the ranks of a crowded layout. */
-function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, crowdedGap?: number): Layout {
+function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, compactGap?: number): Layout {
   const nodes = [...view.nodes].sort(byId);
   const edges = [...view.edges].sort(byId);
   const touched = new Set(edges.flatMap(({ source, destination }) => [source, destination]));
   // A group is drawn even if all its calls stay inside it.
   for (const { id } of nodes) if (id.startsWith(GROUP)) touched.add(id);
-  const isCrowded = crowdedGap !== undefined;
+  const isCompact = compactGap !== undefined;
   const chars = Math.max(
     0,
     ...nodes.map((node) => (touched.has(node.id) ? nameOf(node).length : 0)),
   );
-  const card = isCrowded
+  const card = isCompact
     ? { width: 52 + 10.5 * Math.min(chars, NAME_CHARS_MAX), height: 36 }
     : NODE;
   const graph = new Graph({ multigraph: true });
   graph.setGraph({
     rankdir,
     ranker: edges.length > LABELLED_EDGES_MAX ? "longest-path" : "network-simplex",
-    nodesep: isCrowded ? 12 : 30,
-    edgesep: isCrowded ? 8 : 22,
-    ranksep: crowdedGap ?? 64,
+    nodesep: isCompact ? 12 : 30,
+    edgesep: isCompact ? 8 : 22,
+    ranksep: compactGap ?? 64,
     marginx: MARGIN,
     marginy: MARGIN,
   });
   for (const { id } of nodes) if (touched.has(id)) graph.setNode(id, { ...card });
   for (const edge of edges)
-    graph.setEdge(edge.source, edge.destination, roomOf(edge, isCrowded), edge.id);
+    graph.setEdge(edge.source, edge.destination, labelSpaceOf(edge, isCompact), edge.id);
   arrange(graph, { customOrder: untangle });
   const { width = 0, height = 0 } = graph.graph() as { width?: number; height?: number };
   return {
     width,
     height,
-    ...{ rankdir, isCrowded, card },
+    ...{ rankdir, isCompact, card },
     nodes: new Map(graph.nodes().map((id) => [id, pointOf(graph.node(id))])),
-    edges: edgesOf(graph, { rankdir, isCrowded, card }),
+    edges: edgesOf(graph, { rankdir, isCompact, card }),
     quiet: nodes.filter(({ id }) => !touched.has(id)),
   };
 }
 
 /** The room that dagre keeps free in the middle of an edge. */
-function roomOf({ source, destination }: EdgeView, isCrowded: boolean): object {
-  if (isCrowded && source !== destination) return {};
-  return { ...(isCrowded ? LOOP : PILL), labelpos: "c" };
+function labelSpaceOf({ source, destination }: EdgeView, isCompact: boolean): object {
+  if (isCompact && source !== destination) return {};
+  return { ...(isCompact ? LOOP : PILL), labelpos: "c" };
 }
 
 /** dagre's order, and then the labels between two ranks of cards in the order of their ends. dagre leaves needless crossings there. */
 function untangle(graph: Graph, order: (graph: Graph) => void): void {
   order(graph);
-  const placeOf = (id = "") => graph.node(id) as { rank: number; order: number; dummy?: string };
-  for (const rank of Map.groupBy(graph.nodes(), (id) => placeOf(id).rank).values()) {
-    if (!rank.every((id) => placeOf(id).dummy)) continue;
+  const positionOf = (id = "") => graph.node(id) as { rank: number; order: number; dummy?: string };
+  for (const rank of Map.groupBy(graph.nodes(), (id) => positionOf(id).rank).values()) {
+    if (!rank.every((id) => positionOf(id).dummy)) continue;
     const sorted = rank
       .map((id) => ({
-        place: placeOf(id),
-        from: placeOf(graph.predecessors(id)?.[0]).order,
-        to: placeOf(graph.successors(id)?.[0]).order,
+        position: positionOf(id),
+        from: positionOf(graph.predecessors(id)?.[0]).order,
+        to: positionOf(graph.successors(id)?.[0]).order,
       }))
-      .sort((a, b) => a.from - b.from || a.to - b.to || a.place.order - b.place.order);
-    for (const [i, { place }] of sorted.entries()) place.order = i;
+      .sort((a, b) => a.from - b.from || a.to - b.to || a.position.order - b.position.order);
+    for (const [i, { position }] of sorted.entries()) position.order = i;
   }
 }
 
 function edgesOf(
   graph: Graph,
-  { rankdir, isCrowded, card }: Pick<Layout, "rankdir" | "isCrowded" | "card">,
+  { rankdir, isCompact, card }: Pick<Layout, "rankdir" | "isCompact" | "card">,
 ): Layout["edges"] {
   const centreOf = (id: string): Point => pointOf(graph.node(id));
-  const labels = isCrowded ? [] : graph.edges().map((edge) => pointOf(graph.edge(edge)));
+  const labels = isCompact ? [] : graph.edges().map((edge) => pointOf(graph.edge(edge)));
   const routes = new EdgeRoutes(
     rankdir,
     { ...card, centres: graph.nodes().map(centreOf) },

@@ -8,18 +8,18 @@ import type {
 import { addressWith } from "../ui/address.ts";
 import { h, KeyedChildren, setAttribute, setText } from "../ui/dom.ts";
 import {
-  HEALTH_WORDS,
+  HEALTH_LABELS,
+  HEALTH_ORDER,
   msText,
   nameOf,
   rateText,
   refusedText,
   successText,
-  TROUBLE,
 } from "../ui/format.ts";
 import { lockIcon } from "../ui/lock.ts";
 import { Rollouts } from "./rollouts.ts";
 
-const TROUBLES_MAX = 10;
+const PROBLEMS_MAX = 10;
 const ROWS_MAX = 100;
 
 export interface OverviewEvents {
@@ -28,7 +28,7 @@ export interface OverviewEvents {
 
 export class Overview {
   readonly element: HTMLElement;
-  readonly #troubles: KeyedChildren<EdgeView, HTMLElement>;
+  readonly #problems: KeyedChildren<EdgeView, HTMLElement>;
   readonly #rows: KeyedChildren<EdgeView, HTMLElement>;
   readonly #calm = h("p", { class: "calm" });
   readonly #notes = h("p", { class: "notes" });
@@ -48,7 +48,7 @@ export class Overview {
       const node = this.#nodes.get(id);
       return node === undefined ? id : nameOf(node);
     };
-    this.#troubles = new KeyedChildren(list, (edge) => troubleItem(edge, name, choose));
+    this.#problems = new KeyedChildren(list, (edge) => problemItem(edge, name, choose));
     this.#rows = new KeyedChildren(body, (edge) => edgeRow(edge, name, choose));
     this.#table = h(
       "table",
@@ -75,12 +75,12 @@ export class Overview {
   show({ graph, rollouts }: LiveView, edges: readonly EdgeView[]): void {
     this.#rollouts.show(rollouts);
     this.#nodes = new Map(graph.nodes.map((node) => [node.id, node]));
-    const troubled = graph.edges.filter(({ problem }) => problem !== undefined);
-    this.#troubles.show(steady(troubled, TROUBLES_MAX), ({ id }) => id);
-    this.#more.hidden = troubled.length <= TROUBLES_MAX;
-    setText(this.#more, `Show all ${troubled.length} problems`);
+    const withProblems = graph.edges.filter(({ problem }) => problem !== undefined);
+    this.#problems.show(inStableOrder(withProblems, PROBLEMS_MAX), ({ id }) => id);
+    this.#more.hidden = withProblems.length <= PROBLEMS_MAX;
+    setText(this.#more, `Show all ${withProblems.length} problems`);
     setAttribute(this.#more, "href", addressWith({ show: "problems" }));
-    this.#calm.hidden = troubled.length > 0;
+    this.#calm.hidden = withProblems.length > 0;
     setText(
       this.#calm,
       graph.edges.length === 0
@@ -88,24 +88,24 @@ export class Overview {
         : "Nothing. Every edge with traffic is well.",
     );
     this.#table.hidden = edges.length === 0;
-    this.#rows.show(steady(edges, ROWS_MAX), ({ id }) => id);
+    this.#rows.show(inStableOrder(edges, ROWS_MAX), ({ id }) => id);
     const cut = `The table has the ${ROWS_MAX} worst and busiest of ${edges.length} edges. Filter to see others. `;
     setText(this.#notes, `${edges.length > ROWS_MAX ? cut : ""}${notesOf(graph)}`);
   }
 }
 
 /** The first edges, ordered by health and name, so that rows do not swap with every change of a rate. */
-const steady = (edges: readonly EdgeView[], countMax: number): EdgeView[] =>
+const inStableOrder = (edges: readonly EdgeView[], countMax: number): EdgeView[] =>
   edges
     .slice(0, countMax)
-    .sort((a, b) => TROUBLE[a.health] - TROUBLE[b.health] || (a.id < b.id ? -1 : 1));
+    .sort((a, b) => HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] || (a.id < b.id ? -1 : 1));
 
 const COLUMNS = ["From", "To", "Rate", "Success", "Refused", "p95", "mTLS"];
 
 type NameOf = (id: string) => string;
 type Choose = (id: string) => void;
 
-function troubleItem(edge: EdgeView, name: NameOf, choose: Choose) {
+function problemItem(edge: EdgeView, name: NameOf, choose: Choose) {
   const names = h("strong");
   const problem = h("span", { class: "problem" });
   const state = h("span", { class: "state" });
@@ -120,7 +120,7 @@ function troubleItem(edge: EdgeView, name: NameOf, choose: Choose) {
   const update = (now: EdgeView): void => {
     setAttribute(element, "data-health", now.health);
     setText(names, `${name(now.source)} → ${name(now.destination)}`);
-    setText(state, HEALTH_WORDS[now.health]);
+    setText(state, HEALTH_LABELS[now.health]);
     setText(problem, now.problem ?? "");
   };
   return { element, update };

@@ -140,9 +140,9 @@ export class Viewport {
   }
 
   #apply(): void {
-    const place = `translate(${this.#x.toFixed(1)} ${this.#y.toFixed(1)}) scale(${this.#zoom.toFixed(4)})`;
+    const transform = `translate(${this.#x.toFixed(1)} ${this.#y.toFixed(1)}) scale(${this.#zoom.toFixed(4)})`;
     // While everything is visible, a swipe scrolls the page.
     this.root.classList.toggle("moved", this.#isMoved);
-    setAttribute(this.content, "transform", place);
+    setAttribute(this.content, "transform", transform);
   }
 }

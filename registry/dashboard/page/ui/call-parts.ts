@@ -35,10 +35,10 @@ export const facts = (pairs: { readonly [name: string]: Child }): HTMLElement =>
   );
 
 /** Returns the earlier element while the new one equals it, so that a refresh keeps the focus and the selection. */
-export function steady(): (made: HTMLElement) => HTMLElement {
-  let shown: HTMLElement | undefined;
+export function reuseIfEqual(): (made: HTMLElement) => HTMLElement {
+  let previous: HTMLElement | undefined;
   return (made) => {
-    if (shown === undefined || !made.isEqualNode(shown)) shown = made;
-    return shown;
+    if (previous === undefined || !made.isEqualNode(previous)) previous = made;
+    return previous;
   };
 }

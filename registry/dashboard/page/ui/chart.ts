@@ -65,11 +65,11 @@ export class Chart {
     this.#data = [times, ...lines.map(({ measure }) => [...series.values[measure]])];
     // The sentence is the chart for screen readers.
     const peaks = lines.flatMap(({ measure, label }) => {
-      const shown = times.map((at, i) =>
+      const values = times.map((at, i) =>
         at < span[0] || at > span[1] ? 0 : (series.values[measure][i] ?? 0),
       );
-      const top = Math.max(...shown);
-      const at = clockText(times[shown.indexOf(top)] ?? 0);
+      const top = Math.max(...values);
+      const at = clockText(times[values.indexOf(top)] ?? 0);
       return top > 0 ? `${label} ${text(top)} at ${at}` : [];
     });
     setText(this.#summary, peaks.length === 0 ? "None" : `Highest: ${peaks.join(", ")}`);
@@ -100,8 +100,8 @@ export class Chart {
     // Without a cursor the legend shows the newest step.
     const legend = (format: (value: number) => string): uPlot.Series.Value => {
       return (plot, value, line, at) => {
-        const shown = at === null ? plot.data[line]?.at(-1) : value;
-        return typeof shown === "number" ? format(shown) : "–";
+        const current = at === null ? plot.data[line]?.at(-1) : value;
+        return typeof current === "number" ? format(current) : "–";
       };
     };
     const zoom = (plot: uPlot): void => {

@@ -63,9 +63,9 @@ export class KeyedChildren<T, E extends Element> {
       const row = this.#known.get(key) ?? this.#make(item);
       row.update(item);
       now.set(key, row);
-      const place: Element | null =
+      const occupant: Element | null =
         before === null ? this.#parent.firstElementChild : before.nextElementSibling;
-      if (place !== row.element) this.#parent.insertBefore(row.element, place);
+      if (occupant !== row.element) this.#parent.insertBefore(row.element, occupant);
       before = row.element;
     }
     // A moved row loses the focus. The focus of a removed row goes to the first control of the list.

@@ -54,7 +54,7 @@ export function msText(ms: number | undefined): string {
   return `${ms >= 10 ? Math.round(ms) : ms.toFixed(1)} ms`;
 }
 
-export const HEALTH_WORDS: Readonly<Record<Health, string>> = {
+export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   ok: "well",
   degraded: "degraded",
   failing: "failing",
@@ -62,12 +62,12 @@ export const HEALTH_WORDS: Readonly<Record<Health, string>> = {
 };
 
 /** For sorting: the worst is first. */
-export const TROUBLE = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
+export const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
 
 export const counted = (count: number, noun: string): string =>
   `${count} ${noun}${count === 1 ? "" : "s"}`;
 
-export const LOCK_WORDS: Readonly<Record<EdgeView["mtls"], string>> = {
+export const MTLS_LABELS: Readonly<Record<EdgeView["mtls"], string>> = {
   all: "mutual TLS",
   some: "partly plaintext",
   none: "plaintext",

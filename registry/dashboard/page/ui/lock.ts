@@ -1,7 +1,7 @@
 // The lock of an edge: shut where all of it went by mutual TLS, open where some or none did, nothing where nothing was sent.
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, svg } from "./dom.ts";
-import { LOCK_WORDS } from "./format.ts";
+import { MTLS_LABELS } from "./format.ts";
 
 const SHUT = "M3.5 6V4.2a2.5 2.5 0 0 1 5 0V6";
 const OPEN = "M3.5 6V3.6a2.5 2.5 0 0 1 4.9-.7";
@@ -19,7 +19,7 @@ export function lock(): { readonly element: SVGGElement; show(mtls: EdgeView["mt
     element,
     show: (mtls) => {
       setAttribute(element, "data-mtls", mtls);
-      setAttribute(element, "aria-label", LOCK_WORDS[mtls]);
+      setAttribute(element, "aria-label", MTLS_LABELS[mtls]);
       setAttribute(bow, "d", mtls === "all" ? SHUT : OPEN);
     },
   };

@@ -32,20 +32,20 @@ export function listOrDetail<List extends object, Detail extends object>(
     { ...list, url: (p) => (p.has(key) ? undefined : list.url(p)) },
     closed,
   );
-  let shown: readonly Child[] = [];
+  let rendered: readonly Child[] = [];
   const detailed = loadedView<Detail>(
     {
       ...detail,
       url: (params) => (params.has(key) ? detail.url(params) : undefined),
       // Unchanged parts stay, so that a refresh keeps the focus and the selection.
       show: (data, params) => {
-        shown = detail.show(data, params).map((now, i) => {
-          const before = shown[i];
+        rendered = detail.show(data, params).map((now, i) => {
+          const before = rendered[i];
           return now instanceof Node && before instanceof Node && now.isEqualNode(before)
             ? before
             : now;
         });
-        return shown;
+        return rendered;
       },
     },
     closed,
@@ -140,8 +140,8 @@ export const resourceLink = (
   );
 
 /** `place`: `NAMESPACE/NAME` */
-export const placeLink = (kind: string, place: string): HTMLElement =>
-  link(addressOf("policies", { resource: `${kind}/${place}` }), place);
+export const namedResourceLink = (kind: string, qualifiedName: string): HTMLElement =>
+  link(addressOf("policies", { resource: `${kind}/${qualifiedName}` }), qualifiedName);
 
 export const changeLink = (
   { version }: Pick<Author, "version">,

@@ -1,6 +1,6 @@
 // What the page asks the server: who is logged in, one service, and the live view, which comes again by itself after a break.
 import type { EdgeView, LiveView, ServiceView } from "../../../../agent/api/session/edges.ts";
-import type { ExplainAnswer } from "../../../../agent/api/session/explain.ts";
+import type { ExplainResponse } from "../../../../agent/api/session/explain.ts";
 
 export interface Session {
   readonly operator: string;
@@ -10,9 +10,9 @@ export interface Session {
 
 /** `undefined`: nobody is logged in. */
 export async function session(): Promise<Session | undefined> {
-  const answer = await fetch("/dashboard/session");
-  if (answer.status >= 500) throw new Error(`the server answered ${answer.status}`);
-  return answer.ok ? ((await answer.json()) as Session) : undefined;
+  const response = await fetch("/dashboard/session");
+  if (response.status >= 500) throw new Error(`the server answered ${response.status}`);
+  return response.ok ? ((await response.json()) as Session) : undefined;
 }
 
 /** The answer, or the text of the error. Never rejects. */
@@ -27,24 +27,24 @@ export async function get<T extends object>(
   }
 }
 
-async function bodyOf<T extends object>(answer: Response, withNext = false): Promise<T | string> {
-  if (answer.ok) return (await answer.json()) as T;
+async function bodyOf<T extends object>(response: Response, withNext = false): Promise<T | string> {
+  if (response.ok) return (await response.json()) as T;
   // A reverse proxy answers its own errors in HTML.
-  const body = (await answer.json().catch(() => ({}))) as {
+  const body = (await response.json().catch(() => ({}))) as {
     error?: { message: string; next?: string };
   };
-  const { message = `the server answered ${answer.status}`, next } = body.error ?? {};
+  const { message = `the server answered ${response.status}`, next } = body.error ?? {};
   return withNext && next !== undefined ? `${message}; ${next}` : message;
 }
 
 /** The answer, or the server's words when it refuses. */
 export async function post<T extends object>(path: string, sent: object): Promise<T | string> {
-  const answer = await fetch(path, {
+  const response = await fetch(path, {
     method: "POST",
     headers: { "content-type": "application/json" },
     body: JSON.stringify(sent),
   });
-  return bodyOf<T>(answer);
+  return bodyOf<T>(response);
 }
 
 export const logIn = (token: string): Promise<Session | string> =>
@@ -56,15 +56,17 @@ export async function logOut({ csrf }: Session): Promise<void> {
 
 /** Undefined: no such service. Rejects on any other failure. */
 export async function service(host: string): Promise<ServiceView | undefined> {
-  const answer = await fetch(`/dashboard/service?host=${encodeURIComponent(host)}`);
-  if (answer.status === 404) return undefined;
-  if (!answer.ok) throw new Error(`the server answered ${answer.status}`);
-  return (await answer.json()) as ServiceView;
+  const response = await fetch(`/dashboard/service?host=${encodeURIComponent(host)}`);
+  if (response.status === 404) return undefined;
+  if (!response.ok) throw new Error(`the server answered ${response.status}`);
+  return (await response.json()) as ServiceView;
 }
 
 /** Why calls of an edge are refused; the server's words if it cannot tell. */
-export const explain = (edge: NonNullable<EdgeView["explain"]>): Promise<ExplainAnswer | string> =>
-  get<ExplainAnswer>(`/dashboard/explain?${new URLSearchParams(edge)}`);
+export const explain = (
+  edge: NonNullable<EdgeView["explain"]>,
+): Promise<ExplainResponse | string> =>
+  get<ExplainResponse>(`/dashboard/explain?${new URLSearchParams(edge)}`);
 
 export interface LiveEvents {
   onView(view: LiveView): void;
@@ -80,26 +82,27 @@ const RETRY_MAX_MS = 10_000;
 const SILENCE_MAX_MS = 30_000;
 const LOGGED_OUT = 4401;
 
-export class Live {
+export class LiveConnection {
   #csrf: string;
   readonly #events: LiveEvents;
-  #wish: { readonly window: number; readonly resting: boolean };
+  #subscription: { readonly window: number; readonly resting: boolean };
   #socket: WebSocket | undefined;
   #retryMs = RETRY_MIN_MS;
   #isClosed = false;
 
   constructor({ csrf }: Session, windowSeconds: number, events: LiveEvents) {
     this.#csrf = csrf;
-    this.#wish = { window: windowSeconds, resting: false };
+    this.#subscription = { window: windowSeconds, resting: false };
     this.#events = events;
     this.#connect();
   }
 
   /** `window`: in seconds. `resting`: the page shows no live figures, so the server pushes the graph less often. */
-  ask(window: number, resting: boolean): void {
-    if (window === this.#wish.window && resting === this.#wish.resting) return;
-    this.#wish = { window, resting };
-    if (this.#socket?.readyState === WebSocket.OPEN) this.#socket.send(JSON.stringify(this.#wish));
+  subscribe(window: number, resting: boolean): void {
+    if (window === this.#subscription.window && resting === this.#subscription.resting) return;
+    this.#subscription = { window, resting };
+    if (this.#socket?.readyState === WebSocket.OPEN)
+      this.#socket.send(JSON.stringify(this.#subscription));
   }
 
   close(): void {
@@ -111,7 +114,7 @@ export class Live {
     const socket = new WebSocket(`wss://${location.host}/dashboard/live`);
     this.#socket = socket;
     socket.addEventListener("open", () =>
-      socket.send(JSON.stringify({ csrf: this.#csrf, ...this.#wish })),
+      socket.send(JSON.stringify({ csrf: this.#csrf, ...this.#subscription })),
     );
     const ended = new AbortController();
     const { signal } = ended;
@@ -121,21 +124,21 @@ export class Live {
       socket.close();
       if (this.#isClosed) return;
       if (code === LOGGED_OUT) this.#events.onLoggedOut();
-      else this.#again(this.#retryMs > RETRY_MIN_MS);
+      else this.#reconnect(this.#retryMs > RETRY_MIN_MS);
     };
     let silence = setTimeout(end, SILENCE_MAX_MS);
-    const hear = ({ data }: MessageEvent): void => {
+    const onMessage = ({ data }: MessageEvent): void => {
       clearTimeout(silence);
       silence = setTimeout(end, SILENCE_MAX_MS);
       this.#retryMs = RETRY_MIN_MS;
       this.#events.onView(JSON.parse(String(data)) as LiveView);
     };
-    socket.addEventListener("message", hear, { signal });
+    socket.addEventListener("message", onMessage, { signal });
     socket.addEventListener("close", ({ code }) => end(code), { signal });
   }
 
   /** A refused upgrade does not tell its reason to scripts: ask whether the session still stands. */
-  #again(isBlocked = false): void {
+  #reconnect(isBlocked = false): void {
     this.#events.onLost(isBlocked);
     setTimeout(() => {
       this.#retryMs = Math.min(RETRY_MAX_MS, this.#retryMs * 2);
@@ -149,7 +152,7 @@ export class Live {
           this.#csrf = found.csrf; // another tab may have logged in anew
           this.#connect();
         },
-        () => this.#isClosed || this.#again(),
+        () => this.#isClosed || this.#reconnect(),
       );
     }, this.#retryMs);
   }

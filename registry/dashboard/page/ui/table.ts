@@ -1,7 +1,7 @@
 // A table that sorts, filters and pages. Its order and filter live in the address. On a phone each row becomes a card.
 import { addressWith, currentAddress, go } from "./address.ts";
 import { type Child, h, KeyedChildren, setAttribute, setText } from "./dom.ts";
-import { nothing } from "./view.ts";
+import { emptyState } from "./view.ts";
 
 const PAGE_ROWS = 50;
 const collator = new Intl.Collator("en", { numeric: true });
@@ -42,7 +42,7 @@ export class Table<T> {
   readonly #empty: HTMLElement;
   readonly #body: KeyedChildren<T, HTMLElement>;
   #rows: readonly T[] = [];
-  #shownMax = PAGE_ROWS;
+  #visibleMax = PAGE_ROWS;
 
   constructor(shape: TableShape<T>) {
     this.#shape = shape;
@@ -52,7 +52,7 @@ export class Table<T> {
     this.#filter.ariaLabel = `Filter ${shape.caption.toLowerCase()}`;
     this.#filter.addEventListener("input", () => this.#set("q", this.#filter.value));
     this.#more.addEventListener("click", () => {
-      this.#shownMax += 4 * PAGE_ROWS;
+      this.#visibleMax += 4 * PAGE_ROWS;
       this.show(this.#rows);
     });
     const head = h("thead", {}, h("tr", {}, ...this.#heads));
@@ -63,7 +63,7 @@ export class Table<T> {
       h("table", {}, h("caption", {}, shape.caption), head, body),
       this.#more,
     );
-    this.#empty = nothing(shape.empty);
+    this.#empty = emptyState(shape.empty);
     this.element = h("div", { class: "table" }, this.#full, this.#empty);
   }
 
@@ -83,8 +83,8 @@ export class Table<T> {
     if (by !== undefined) found.sort((a, b) => sign * compare(by(a), by(b)));
     for (const [i, head] of this.#heads.entries())
       head.ariaSort = columns[i] !== sorted ? null : sign > 0 ? "ascending" : "descending";
-    this.#body.show(found.slice(0, this.#shownMax), keyOf);
-    this.#more.hidden = found.length <= this.#shownMax;
+    this.#body.show(found.slice(0, this.#visibleMax), keyOf);
+    this.#more.hidden = found.length <= this.#visibleMax;
     this.#count.role = query === "" ? null : "status";
     setText(
       this.#count,

@@ -71,20 +71,20 @@ export function loadedView<T extends object>(
   const draw = (): void => setChildren(content, data ? source.show(data, params) : []);
   const load = async (): Promise<void> => {
     clearTimeout(timer);
-    const turn = ++loads;
+    const requestId = ++loads;
     if (url === undefined || closed.aborted) return;
-    const answer = isResting() && data ? data : await get<T>(url, closed);
-    if (turn === loads && !closed.aborted) accept(answer);
+    const result = isResting() && data ? data : await get<T>(url, closed);
+    if (requestId === loads && !closed.aborted) accept(result);
   };
-  const accept = (answer: T | string): void => {
-    const hasFailed = typeof answer === "string";
+  const accept = (result: T | string): void => {
+    const hasFailed = typeof result === "string";
     const againMs = source.everyMs ?? (hasFailed ? RETRY_MS : undefined);
     if (againMs !== undefined) timer = setTimeout(() => void load(), againMs);
     element.ariaBusy = "false";
     setText(status, "");
-    setText(error, hasFailed ? answer : "");
-    if (hasFailed || JSON.stringify(answer) === JSON.stringify(data)) return;
-    data = answer;
+    setText(error, hasFailed ? result : "");
+    if (hasFailed || JSON.stringify(result) === JSON.stringify(data)) return;
+    data = result;
     draw();
   };
   const showParams = (now: URLSearchParams): void => {
@@ -111,5 +111,5 @@ function setChildren(parent: Element, children: readonly Child[]): void {
 }
 
 /** The empty state: what is missing, and the command that changes it. */
-export const nothing = (text: string, command?: string): HTMLElement =>
+export const emptyState = (text: string, command?: string): HTMLElement =>
   h("div", { class: "nothing" }, h("p", {}, text), command && h("code", {}, command));

@@ -69,12 +69,12 @@ function changeList(): Source<ChangesPage> {
     search,
     h("label", {}, all, " Include automatic changes"),
   );
-  const ask = (event: Event): void => {
+  const submit = (event: Event): void => {
     event.preventDefault();
     go(addressOf("changes", { text: text.value.trim(), all: all.checked ? "1" : undefined }));
   };
-  controls.addEventListener("submit", ask);
-  all.addEventListener("change", ask);
+  controls.addEventListener("submit", submit);
+  all.addEventListener("change", submit);
   const [newest, older, end] = [
     link("", "← Newest"),
     link("", "Older →"),

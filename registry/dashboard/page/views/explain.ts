@@ -4,7 +4,7 @@ import type { ExplainPage } from "../../../../agent/api/operator/page-views.ts";
 import type { ExplainStep, RuleTrace } from "../../../../agent/api/session/explain.ts";
 import { addressOf, currentAddress, go } from "../ui/address.ts";
 import { type Child, h, setText } from "../ui/dom.ts";
-import { badge, copyable, dataUrl, knownNames, placeLink, remarks } from "../ui/parts.ts";
+import { badge, copyable, dataUrl, knownNames, namedResourceLink, remarks } from "../ui/parts.ts";
 import { loadedView, type View, type ViewKind } from "../ui/view.ts";
 
 type Verdict = ExplainPage["verdicts"][number];
@@ -40,17 +40,17 @@ export const EXPLAIN: ViewKind = {
 };
 
 function openExplain(closed: AbortSignal): View {
-  const { form, showQuestion } = questionForm(closed);
+  const { form, showQuery } = queryForm(closed);
   const outdated = h("p", { class: "outdated", role: "status" });
   const announced = h("p", { class: "unseen", role: "status" });
   let version: number | undefined;
-  let turn = 0;
+  let requestId = 0;
   const view = loadedView<ExplainPage>(
     {
       // The fragment is never sent. It makes the view ask the same question again.
       url: (params) =>
         params.get("from") && params.get("to")
-          ? `${dataUrl("explain")}${queryOf(params)}#${turn}`
+          ? `${dataUrl("explain")}${queryOf(params)}#${requestId}`
           : undefined,
       controls: h("div", {}, form, outdated, announced),
       show(page, params) {
@@ -71,9 +71,9 @@ function openExplain(closed: AbortSignal): View {
     closed,
   );
   const showParams = (params: URLSearchParams): void => {
-    [version, turn] = [undefined, turn + 1];
+    [version, requestId] = [undefined, requestId + 1];
     for (const line of [outdated, announced]) setText(line, "");
-    showQuestion(params);
+    showQuery(params);
     view.showParams(params);
   };
   const markOutdated = (reason: string): void => {
@@ -113,7 +113,7 @@ function queryOf(params: URLSearchParams): URLSearchParams {
   return new URLSearchParams(pairs);
 }
 
-function questionForm(closed: AbortSignal) {
+function queryForm(closed: AbortSignal) {
   const inputs = new Map<string, HTMLInputElement | HTMLTextAreaElement>();
   const field = ([name, label, placeholder]: readonly [string, string, string]): HTMLElement => {
     const isName = name === "from" || name === "to";
@@ -146,12 +146,12 @@ function questionForm(closed: AbortSignal) {
   void knownNames(closed).then((page) => {
     for (const value of page.names) names.append(h("option", { value }));
   });
-  const showQuestion = (params: URLSearchParams): void => {
+  const showQuery = (params: URLSearchParams): void => {
     for (const [name, input] of inputs) input.value = params.get(name) ?? "";
     tcp.checked = params.get("tcp") === "1";
     more.open ||= tcp.checked || MORE.some(([name]) => params.has(name));
   };
-  return { form, showQuestion };
+  return { form, showQuery };
 }
 
 function verdictSection({
@@ -201,7 +201,7 @@ function stepItem({ kind, name, says, outcome, rules, rulesOmitted }: ExplainSte
       "p",
       {},
       `${kind} `,
-      name ? placeLink(kind, name) : "(the default)",
+      name ? namedResourceLink(kind, name) : "(the default)",
       ` ${says} `,
       badge(text, health),
     ),
@@ -222,7 +222,15 @@ function admitParts({ kind, name, edit, path, yaml, widens }: Verdict["admit"][n
   return [
     edit === "create"
       ? h("p", {}, "Apply:")
-      : h("p", {}, `In ${kind} `, placeLink(kind, name), ", at ", h("code", {}, path), action),
+      : h(
+          "p",
+          {},
+          `In ${kind} `,
+          namedResourceLink(kind, name),
+          ", at ",
+          h("code", {}, path),
+          action,
+        ),
     copyable(yaml.trimEnd(), "The lines that admit the call"),
     remarks([widens && `This admits ${widens}.`], "degraded"),
   ];

@@ -17,7 +17,7 @@ import {
   knownNames,
   links,
   listOrDetail,
-  placeLink,
+  namedResourceLink,
   remarks,
   resourceLink,
   twoLines,
@@ -50,11 +50,15 @@ const authorCell = (author: Author | undefined, nowMs: number): Child =>
 
 function policyList(): Source<PoliciesPage> {
   let nowMs = 0;
-  const placeOf = ({ namespace, name }: PolicyRow): string => `${namespace}/${name}`;
+  const qualifiedNameOf = ({ namespace, name }: PolicyRow): string => `${namespace}/${name}`;
   const table = new Table<PolicyRow>({
     caption: "Policies and routes",
     columns: [
-      { title: "Name", cell: (one) => resourceLink(one, placeOf(one)), sortBy: placeOf },
+      {
+        title: "Name",
+        cell: (one) => resourceLink(one, qualifiedNameOf(one)),
+        sortBy: qualifiedNameOf,
+      },
       {
         title: "Kind",
         cell: (one) => h("span", { class: "word" }, one.kind),
@@ -73,10 +77,10 @@ function policyList(): Source<PoliciesPage> {
         sortBy: (one) => -(one.author?.version ?? 0),
       },
     ],
-    keyOf: (one) => `${one.kind} ${placeOf(one)}`,
+    keyOf: (one) => `${one.kind} ${qualifiedNameOf(one)}`,
     textOf: (one) =>
       [
-        placeOf(one),
+        qualifiedNameOf(one),
         one.kind,
         one.effect,
         one.matches,
@@ -137,7 +141,7 @@ function storedParts(stored: NonNullable<ResourcePage["stored"]>, nowMs: number)
       "Applies to": reach?.isEmpty
         ? twoLines(reach.scope, badge(NO_MATCH, "degraded"))
         : reach?.scope,
-      Workloads: links(reach?.workloads ?? [], (one) => placeLink("Workload", one)),
+      Workloads: links(reach?.workloads ?? [], (one) => namedResourceLink("Workload", one)),
       Services: links(reach?.services ?? [], serviceLink),
       Parents: links(reach?.parents ?? [], (one) => resourceLink(one)),
     }),

@@ -7,10 +7,10 @@ import type {
 } from "../../../../agent/api/operator/proposal.ts";
 import type { StepView } from "../../../../agent/api/session/adoption.ts";
 import { h } from "../ui/dom.ts";
-import { loadedView, nothing, type ViewKind } from "../ui/view.ts";
+import { emptyState, loadedView, type ViewKind } from "../ui/view.ts";
 
-const ASK_AGAIN_MS = 3_000;
-const CALLERS_SHOWN_MAX = 20;
+const REFRESH_MS = 3_000;
+const CALLERS_LISTED_MAX = 20;
 
 export const PROPOSAL: ViewKind = {
   path: "proposal",
@@ -18,24 +18,24 @@ export const PROPOSAL: ViewKind = {
   about: "The Workloads and policies that meshctl adopt derives from the observed traffic.",
   open(closed) {
     const body = h("div");
-    let shown = "";
+    let rendered = "";
     const show = (page: ProposalPage): HTMLElement[] => {
       const text = `${page.adopted.join()} ${page.yaml}`;
       // An unchanged proposal keeps the reader's selection.
-      if (text !== shown)
+      if (text !== rendered)
         body.replaceChildren(...(page.observed.length === 0 ? nothingYet() : parts(page)));
-      shown = text;
+      rendered = text;
       return [h("ul", { class: "plain steps" }, ...page.steps.map(stepItem)), body];
     };
     const url = (): string => "/dashboard/proposal";
-    const view = loadedView({ url, everyMs: ASK_AGAIN_MS, show }, closed);
+    const view = loadedView({ url, everyMs: REFRESH_MS, show }, closed);
     view.element.classList.add("proposal");
     return view;
   },
 };
 
 const nothingYet = (): readonly HTMLElement[] => [
-  nothing(
+  emptyState(
     "No host has sent an observation. Run this as root on each joined host:",
     "meshctl adopt --observe",
   ),
@@ -94,7 +94,7 @@ function portPart(service: string, port: ProposedPort): HTMLElement {
   const { says = "detected for each connection", callers, isOpen } = port;
   const unit = port.protocol === "udp" ? "datagram" : "call";
   const rows = callers
-    .slice(0, CALLERS_SHOWN_MAX)
+    .slice(0, CALLERS_LISTED_MAX)
     .map(({ who, account, count }) =>
       h(
         "tr",

@@ -1,26 +1,34 @@
 // The flight recorder: the periods in which an edge was red, and the calls that the server kept of one (`id`, or the newest of `edge`).
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
 import type {
+  FailedCallView,
   RecordingPage,
   RecordingSummary,
   RecordingsPage,
-  ShownCall,
 } from "../../../../agent/api/session/recordings.ts";
 import { addressOf, link } from "../ui/address.ts";
-import { facts, gapNotes, note, steady, timeCell, timeText, twoLines } from "../ui/call-parts.ts";
+import {
+  facts,
+  gapNotes,
+  note,
+  reuseIfEqual,
+  timeCell,
+  timeText,
+  twoLines,
+} from "../ui/call-parts.ts";
 import { type Child, h } from "../ui/dom.ts";
 import { msText } from "../ui/format.ts";
 import { Table } from "../ui/table.ts";
 import { loadedView, type ViewKind } from "../ui/view.ts";
 
-const ASK_AGAIN_MS = 5_000;
+const REFRESH_MS = 5_000;
 
 export const RECORDINGS: ViewKind = {
   path: "recordings",
   title: "Recordings",
   about: "When an edge turns red, the server keeps its failed and refused calls for a day.",
   open(closed) {
-    const [list, calls, head] = [listTable(), callTable(), steady()];
+    const [list, calls, head] = [listTable(), callTable(), reuseIfEqual()];
     const show = (page: RecordingsPage | RecordingPage): Child[] =>
       "calls" in page
         ? [head(headOf(page)), page.calls.length > 0 ? calls.show(page.calls) : undefined]
@@ -29,7 +37,7 @@ export const RECORDINGS: ViewKind = {
             ...page.missing.map((text) => note(text)),
             list.show(page.recordings),
           ];
-    return loadedView({ url, everyMs: ASK_AGAIN_MS, show }, closed);
+    return loadedView({ url, everyMs: REFRESH_MS, show }, closed);
   },
 };
 
@@ -105,18 +113,18 @@ function headOf(page: RecordingPage): HTMLElement {
   );
 }
 
-function resultText({ status, grpcStatus, flags, protocol }: ShownCall): string {
+function resultText({ status, grpcStatus, flags, protocol }: FailedCallView): string {
   const code = status === 0 ? (protocol === "http" ? "no response" : "") : `${status}`;
   const parts = [grpcStatus ? `gRPC ${grpcStatus}` : code, flags === "-" ? "" : flags];
   return parts.join(" ").trim() || "refused";
 }
 
-const requestText = ({ method, path, protocol }: ShownCall): string => {
+const requestText = ({ method, path, protocol }: FailedCallView): string => {
   if (protocol !== "http") return protocol === "tcp" ? "TCP connection" : "UDP flow";
   return method === undefined ? "path not kept" : `${method} ${path ?? ""}`;
 };
 
-function resultOf(call: ShownCall): HTMLElement {
+function resultOf(call: FailedCallView): HTMLElement {
   const { decision, meaning, transportFailure, attempts = 0 } = call;
   const why = [meaning, transportFailure, attempts > 1 && `${attempts} attempts`];
   return twoLines(
@@ -127,7 +135,7 @@ function resultOf(call: ShownCall): HTMLElement {
   );
 }
 
-function traceOf({ traceId, traceUrl, protocol }: ShownCall): Child {
+function traceOf({ traceId, traceUrl, protocol }: FailedCallView): Child {
   if (traceId === undefined) return protocol === "http" ? "not sampled" : "–";
   if (traceUrl === undefined) return h("span", { class: "mono" }, traceId);
   const attributes = { href: traceUrl, target: "_blank", rel: "noopener noreferrer" };
@@ -135,7 +143,7 @@ function traceOf({ traceId, traceUrl, protocol }: ShownCall): Child {
 }
 
 const callTable = () =>
-  new Table<ShownCall>({
+  new Table<FailedCallView>({
     caption: "Recorded calls",
     empty: "",
     keyOf: ({ id }) => id,

@@ -6,27 +6,35 @@ import type {
   RefusedCall,
 } from "../../../../agent/api/session/recordings.ts";
 import { addressOf, go, link } from "../ui/address.ts";
-import { facts, gapNotes, note, steady, timeCell, timeText, twoLines } from "../ui/call-parts.ts";
+import {
+  facts,
+  gapNotes,
+  note,
+  reuseIfEqual,
+  timeCell,
+  timeText,
+  twoLines,
+} from "../ui/call-parts.ts";
 import { type Child, h } from "../ui/dom.ts";
 import { withCode } from "../ui/parts.ts";
 import { Table } from "../ui/table.ts";
 import { loadedView, type ViewKind } from "../ui/view.ts";
 
-const ASK_AGAIN_MS = 5_000;
+const REFRESH_MS = 5_000;
 
 export const REFUSED: ViewKind = {
   path: "refused",
   title: "Refused",
   about: "Calls that agents refused in the last hour, why, and the line that would admit them.",
   open(closed) {
-    const [table, head] = [refusalTable(), steady()];
+    const [table, head] = [refusalTable(), reuseIfEqual()];
     const show = (page: RefusalsPage | RefusalPage): Child[] =>
       "rows" in page ? [head(coverageOf(page)), table.show(page.rows)] : [head(detailOf(page))];
     const url = (params: URLSearchParams): string =>
       params.has("id")
         ? `/dashboard/refusal?id=${encodeURIComponent(params.get("id") ?? "")}`
         : "/dashboard/refusals";
-    return loadedView({ url, everyMs: ASK_AGAIN_MS, controls: finder(), show }, closed);
+    return loadedView({ url, everyMs: REFRESH_MS, controls: finder(), show }, closed);
   },
 };
 

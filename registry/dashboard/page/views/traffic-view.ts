@@ -7,7 +7,14 @@ import { addressOf, addressWith, go, link } from "../ui/address.ts";
 import { Chart, type ChartShape, clockText, type Span, timesOf } from "../ui/chart.ts";
 import { choice } from "../ui/choice.ts";
 import { h, setText } from "../ui/dom.ts";
-import { HEALTH_WORDS, msText, rateText, refusedText, successText, TROUBLE } from "../ui/format.ts";
+import {
+  HEALTH_LABELS,
+  HEALTH_ORDER,
+  msText,
+  rateText,
+  refusedText,
+  successText,
+} from "../ui/format.ts";
 import { type Column, Table } from "../ui/table.ts";
 import { loadedView, type View, type ViewKind } from "../ui/view.ts";
 
@@ -18,7 +25,7 @@ export const TRAFFIC: ViewKind = {
   open: (closed) => new Traffic(closed),
 };
 
-const ASK_AGAIN_MS = 30_000;
+const REFRESH_MS = 30_000;
 const WHOLE = { from: undefined, to: undefined };
 const rounded = (value: number): string => `${Number(value.toPrecision(3))}`;
 const DASH = [5, 3];
@@ -62,7 +69,7 @@ class Traffic implements View {
   readonly #range = choice("range", "Range", { day: "Last day", hour: "Last hour" }, WHOLE);
   readonly #subject = h("strong", { class: "subject" });
   readonly #links = h("span", { class: "tools" });
-  readonly #kept = h("p", { class: "notes kept" });
+  readonly #retention = h("p", { class: "notes kept" });
   readonly #partial = h("p", { class: "caution" });
   readonly #values = valueTable();
   readonly #details = h("details", {}, h("summary", {}, "The charts as a table"));
@@ -81,7 +88,7 @@ class Traffic implements View {
     };
     const controls = h("div", { class: "tools" }, this.#subject, this.#links, this.#range.element);
     this.#loaded = loadedView<SeriesView>(
-      { url, controls, everyMs: ASK_AGAIN_MS, show: (data, params) => this.#show(data, params) },
+      { url, controls, everyMs: REFRESH_MS, show: (data, params) => this.#show(data, params) },
       closed,
     );
     const services = [h("h2", {}, "Services now"), this.#services.element];
@@ -108,7 +115,7 @@ class Traffic implements View {
 
   showLive({ graph, mesh }: LiveView): void {
     const services = graph.nodes.filter(({ id }) => id.startsWith("service/"));
-    this.#services.show(services.sort((a, b) => TROUBLE[a.health] - TROUBLE[b.health]));
+    this.#services.show(services.sort((a, b) => HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health]));
     const missing = [
       mesh.connected < mesh.hosts &&
         `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
@@ -128,22 +135,22 @@ class Traffic implements View {
     const span: Span = isZoomed ? [Math.max(from, first), Math.min(to, last)] : [known, last];
     for (const chart of this.#charts) chart.show(series, span);
     const steps = times.map((at, i) => ({ at, i, series }));
-    const isShown = ({ at, i }: Step): boolean =>
+    const isVisible = ({ at, i }: Step): boolean =>
       at >= span[0] && at <= span[1] && series.values.requestsPerSecond[i] !== null;
-    this.#values.show(steps.filter(isShown).reverse());
-    const isOutside = params.has("from") && !isZoomed;
-    setText(this.#kept, keptText(series, isOutside));
-    return [this.#partial, this.#grid, this.#kept, this.#details];
+    this.#values.show(steps.filter(isVisible).reverse());
+    const isOutOfRange = params.has("from") && !isZoomed;
+    setText(this.#retention, retentionText(series, isOutOfRange));
+    return [this.#partial, this.#grid, this.#retention, this.#details];
   }
 }
 
-function keptText(series: SeriesView, isOutside: boolean): string {
+function retentionText(series: SeriesView, isOutOfRange: boolean): string {
   const { isKept, sinceMs, fromMs, stepMs, values, partial } = series;
   if (!isKept)
     return "The server has no room for the series of this service. It counts for the mesh.";
   const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
   return [
-    isOutside && "The times of this link are outside the range that the server keeps.",
+    isOutOfRange && "The times of this link are outside the range that the server keeps.",
     values.requestsPerSecond.every((value) => value === null) &&
       `The first point appears within ${(2 * stepMs) / 60_000} min.`,
     `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
@@ -202,8 +209,8 @@ function serviceTable(): Table<NodeView> {
       {
         title: "Health",
         cell: ({ health }) =>
-          h("span", { class: "state", "data-health": health }, HEALTH_WORDS[health]),
-        sortBy: ({ health }) => TROUBLE[health],
+          h("span", { class: "state", "data-health": health }, HEALTH_LABELS[health]),
+        sortBy: ({ health }) => HEALTH_ORDER[health],
       },
       figure("Rate", rateText, "requestsPerSecond"),
       figure("Success", successText, "successRatio"),

@@ -12,7 +12,7 @@ const CLOSED: Program = {
   probes: [
     {
       what: "a port that the firewall keeps closed",
-      ask: "curl -s -m 2 -o /dev/null -w '%{http_code}' http://$AT:9100/",
+      script: "curl -s -m 2 -o /dev/null -w '%{http_code}' http://$AT:9100/",
       by: [
         ["host", "ipv4"],
         ["member", "ipv4"],

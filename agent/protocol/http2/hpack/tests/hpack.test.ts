@@ -28,7 +28,7 @@ interface Step {
   readonly table: number;
 }
 
-function follow(steps: readonly Step[], tableBytes = 4096): void {
+function checkSteps(steps: readonly Step[], tableBytes = 4096): void {
   const decoder = new HpackDecoder(tableBytes);
   for (const { block, fields, table } of steps) {
     expect(decoded(decoder, hex(block))).toEqual([...fields]);
@@ -63,22 +63,24 @@ const LATER = [
 
 describe("the examples of RFC 7541 appendix C", () => {
   test("C.2: each representation", () => {
-    follow([
+    checkSteps([
       {
         block: "400a637573746f6d2d6b65790d637573746f6d2d686561646572",
         fields: ["custom-key: custom-header"],
         table: 55,
       },
     ]);
-    follow([{ block: "040c2f73616d706c652f70617468", fields: [":path: /sample/path"], table: 0 }]);
-    follow([
+    checkSteps([
+      { block: "040c2f73616d706c652f70617468", fields: [":path: /sample/path"], table: 0 },
+    ]);
+    checkSteps([
       { block: "100870617373776f726406736563726574", fields: ["password: secret"], table: 0 },
     ]);
-    follow([{ block: "82", fields: [":method: GET"], table: 0 }]);
+    checkSteps([{ block: "82", fields: [":method: GET"], table: 0 }]);
   });
 
   test("C.3 and C.4: requests, without Huffman and with it", () => {
-    follow([
+    checkSteps([
       { block: "828684410f7777772e6578616d706c652e636f6d", fields: GET, table: 57 },
       { block: "828684be58086e6f2d6361636865", fields: SECOND, table: 110 },
       {
@@ -87,7 +89,7 @@ describe("the examples of RFC 7541 appendix C", () => {
         table: 164,
       },
     ]);
-    follow([
+    checkSteps([
       { block: "828684418cf1e3c2e5f23a6ba0ab90f4ff", fields: GET, table: 57 },
       { block: "828684be5886a8eb10649cbf", fields: SECOND, table: 110 },
       { block: "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf", fields: THIRD, table: 164 },
@@ -95,7 +97,7 @@ describe("the examples of RFC 7541 appendix C", () => {
   });
 
   test("C.5 and C.6: responses in a table of 256 bytes, from which entries leave", () => {
-    follow(
+    checkSteps(
       [
         {
           block: `4803333032580770726976617465611d4d6f6e2c203231204f637420323031332032303a31333a323120474d546e1768747470733a2f2f
@@ -113,7 +115,7 @@ describe("the examples of RFC 7541 appendix C", () => {
       ],
       256,
     );
-    follow(
+    checkSteps(
       [
         {
           block:

@@ -22,10 +22,10 @@ test("a draining server's peers open new streams elsewhere, and what is under wa
   w.clock.pass(20_000);
   expect([before.outcome.got, before.outcome.reason]).toEqual([2_000_000, undefined]);
   expect(after.outcome.got).toBe(1_000);
-  expect(w.told).toContain("retiring");
+  expect(w.events).toContain("retiring");
   expect(before.stream.isRetiring).toBe(true);
   expect(w.accepting.isDrained).toBe(true);
-  expect(w.carriers.length).toBeGreaterThan(1);
+  expect(w.sessions.length).toBeGreaterThan(1);
 });
 
 test("a draining server has drained when its peers have ended what they dialled", () => {
@@ -35,7 +35,7 @@ test("a draining server has drained when its peers have ended what they dialled"
   w.clock.pass(20);
   w.accepting.drain();
   for (let ms = 0; ms < 50; ms++) {
-    expect(w.accepting.isDrained).toBe(w.carriers.every((one) => !one.isOpen));
+    expect(w.accepting.isDrained).toBe(w.sessions.every((one) => !one.isOpen));
     w.clock.pass(1);
   }
   expect(w.accepting.isDrained).toBe(true);
@@ -44,7 +44,7 @@ test("a draining server has drained when its peers have ended what they dialled"
 test("a draining server waits a second for a peer that ends nothing", () => {
   const w = streamWorld(12);
   w.serve(echo);
-  const peer = w.network.dial({ ...TARGET, alpn: CONFIG.carrierAlpn }, quiet);
+  const peer = w.network.dial({ ...TARGET, alpn: CONFIG.sessionAlpn }, quiet);
   w.clock.pass(20);
   w.accepting.drain();
   w.clock.pass(900);
@@ -68,7 +68,7 @@ test("a renewed certificate ends no stream, and new ones use a new connection as
   const all = [before, meanwhile, after];
   expect(all.map(({ outcome }) => outcome.got)).toEqual([900_000, 1_000, 1_000]);
   expect(after.stream.isRetiring).toBe(false);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([false, true]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([false, true]);
 });
 
 test("a connection that cannot be replaced is given up once that is known, and no later one with it", () => {
@@ -84,10 +84,10 @@ test("a connection that cannot be replaced is given up once that is known, and n
   const held = w.client.dial(TARGET, quiet);
   w.clock.pass(20_000);
   expect([before.outcome.got, held.isOpen]).toEqual([900_000, true]);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([false, true]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([false, true]);
   w.client.dial(TARGET, quiet);
   w.clock.pass(20);
-  expect(w.carriers).toHaveLength(2);
+  expect(w.sessions).toHaveLength(2);
 });
 
 test("a connection that is dialled ahead and never answered is given up after 5 s", () => {
@@ -116,12 +116,12 @@ test("a crowded connection is joined by another, for which no stream waits while
   for (let i = 1; i < 16; i++) expect(w.opensAtOnce(dial())).toBe(true);
   expect(w.opensAtOnce(dial())).toBe(false);
   w.clock.pass(20);
-  expect(w.carriers).toHaveLength(2);
+  expect(w.sessions).toHaveLength(2);
   for (const one of streams) one.reset();
   w.clock.pass(59_000);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([true, true]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([true, true]);
   w.clock.pass(2_000);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([false, false]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([false, false]);
 });
 
 test("a connection without streams is kept for the next for a minute, and then closed", () => {
@@ -131,9 +131,9 @@ test("a connection without streams is kept for the next for a minute, and then c
   w.clock.pass(30_000);
   talk(w, 2, 10);
   w.clock.pass(30_000);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([true]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([true]);
   w.clock.pass(61_000);
-  expect(w.carriers.map((one) => one.isOpen)).toEqual([false]);
+  expect(w.sessions.map((one) => one.isOpen)).toEqual([false]);
 });
 
 test("who dials again as its stream ends, just before it hears that the server drains, is answered", () => {
@@ -156,6 +156,6 @@ test("who dials again as its stream ends, just before it hears that the server d
     w.client.dial(TARGET, { ...quiet, onEnd });
     w.clock.pass(5_000);
     expect(again?.outcome).toMatchObject({ got: 1_000, reason: undefined });
-    expect([w.accepting.isDrained, w.carriers[0]?.isOpen]).toEqual([true, false]);
+    expect([w.accepting.isDrained, w.sessions[0]?.isOpen]).toEqual([true, false]);
   }
 });

@@ -2,32 +2,40 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
-import { allows, denies, guarded } from "../../../../../test/support/mesh/ext-authz-fixture.ts";
+import {
+  allows,
+  denies,
+  withExtAuthz,
+} from "../../../../../test/support/mesh/ext-authz-fixture.ts";
 import {
   SERVER_ID,
   SERVER_NAME,
   serverWith,
 } from "../../../../../test/support/mesh/mesh-fixture.ts";
 import {
-  AUTHORITIES,
-  asked,
-  askingPolicies,
+  anyRequest,
   caller,
   compiled,
+  explainQuery,
+  extAuthzPolicies,
   OPAQUE,
   type Policies,
-  question,
+  PROVIDERS,
 } from "../../../../../test/support/policy/policy-calls.ts";
 import { reachedPort } from "../../../../policy/authz/clauses.ts";
 import { explain } from "../../../../policy/explain/explain.ts";
 import type { Caller, RequestView } from "../../../../policy/request-view.ts";
 import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
 
-const MOODS = { allows: allows(), denies, fails: "HTTP/1.1 500 no\r\ncontent-length: 0\r\n\r\n" };
-type Moods = Readonly<Record<string, keyof typeof MOODS>>;
-const mood = fc.constantFrom<keyof typeof MOODS>("allows", "allows", "denies", "fails");
+const BEHAVIOURS = {
+  allows: allows(),
+  denies,
+  fails: "HTTP/1.1 500 no\r\ncontent-length: 0\r\n\r\n",
+};
+type Behaviours = Readonly<Record<string, keyof typeof BEHAVIOURS>>;
+const behaviour = fc.constantFrom<keyof typeof BEHAVIOURS>("allows", "allows", "denies", "fails");
 /** Without an end user: that would take a token. */
-const requests = asked.filter((one) => one !== OPAQUE && one.user === undefined);
+const requests = anyRequest.filter((one) => one !== OPAQUE && one.user === undefined);
 
 const textOf = ({ method, path, authority, header }: RequestView): string => {
   const fields = ["x-team", "x-forwarded-for"].flatMap((name) => {
@@ -38,54 +46,54 @@ const textOf = ({ method, path, authority, header }: RequestView): string => {
 };
 
 /** Whom the agent asks, by what `explain` says, and what its client gets then. */
-function foretold({ verdict, notes }: ReturnType<typeof explain>, moods: Moods) {
+function predicted({ verdict, notes }: ReturnType<typeof explain>, behaviours: Behaviours) {
   const names: string[] = [];
-  for (const { name, failsOpen } of AUTHORITIES) {
+  for (const { name, failsOpen } of PROVIDERS) {
     const note = notes.find((one) => one.startsWith(`the outside authority ${name} `));
     if (note === undefined) continue;
     expect(note.endsWith(failsOpen ? "it passes" : "it is refused")).toBe(true);
     names.push(name);
-    if (moods[name] === "denies") return { names, status: 302 };
-    if (moods[name] === "fails" && !failsOpen) return { names, status: 403 };
+    if (behaviours[name] === "denies") return { names, status: 302 };
+    if (behaviours[name] === "fails" && !failsOpen) return { names, status: 403 };
   }
   return { names, status: verdict === "allowed" ? 200 : 403 };
 }
 
 test("whatever the policies, the call and the authorities' answers, explain says what the agent does", () => {
   const seen = { passed: 0, refused: 0, unasked: 0 };
-  let moods: Moods = {};
+  let behaviours: Behaviours = {};
   const names: string[] = [];
-  const { hop } = guarded((end) => {
+  const { hop } = withExtAuthz((end) => {
     const name = /x-asked-as: (\w+)/.exec(end.take())?.[1] ?? "";
     names.push(name);
-    end.send(MOODS[moods[name] ?? "fails"]);
+    end.send(BEHAVIOURS[behaviours[name] ?? "fails"]);
   });
   const { services, clusters, endpoints } = hop.mesh.server.plane.view?.snapshot ?? {};
-  const holds = (specs: Policies, who: Caller, what: RequestView, says: Moods) => {
-    moods = says;
+  const holds = (specs: Policies, sender: Caller, view: RequestView, chosen: Behaviours) => {
+    behaviours = chosen;
     names.length = 0;
     const { workloads } = serverWith({ trustedProxies: 1 }, { authorization: compiled(specs) });
     hop.mesh.swapServer({ services, clusters, endpoints, workloads } as never);
     const [workload] = workloads;
     const [port] = workload?.ports ?? [];
     if (workload === undefined || port === undefined) throw new Error("the fixture has both");
-    const call = { ...question(who, what), destination: reachedPort(port) };
+    const call = { ...explainQuery(sender, view), destination: reachedPort(port) };
     const client = new TextEnd();
-    const { identity, address } = who;
+    const { identity, address } = sender;
     const peer = { serverName: SERVER_NAME, alpn: ALPN_HTTP, as: SERVER_ID };
     const from =
       identity === undefined
         ? { to: { address: port.appAddress, port: port.appPort } }
         : { mesh: { ...peer, identity } };
     client.attach(hop.mesh.server.arrive(client, { address, ...from }));
-    hop.say(textOf(what), client);
+    hop.send(textOf(view), client);
     const status = Number(client.text.slice(9, 12));
-    expect({ names, status }).toEqual(foretold(explain(workload, port, call), says));
+    expect({ names, status }).toEqual(predicted(explain(workload, port, call), chosen));
     client.stream?.reset();
     seen[names.length === 0 ? "unasked" : status === 200 ? "passed" : "refused"]++;
   };
-  const answers = fc.record({ gate: mood, open: mood });
-  fc.assert(fc.property(askingPolicies, caller, requests as never, answers, holds), {
+  const responses = fc.record({ gate: behaviour, open: behaviour });
+  fc.assert(fc.property(extAuthzPolicies, caller, requests as never, responses, holds), {
     numRuns: 1_000,
   });
   expect(Math.min(seen.passed, seen.refused)).toBeGreaterThan(20);

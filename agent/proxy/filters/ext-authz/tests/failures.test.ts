@@ -5,74 +5,77 @@ import { bytesOfLatin1 } from "../../../../../test/support/http/naive-http1.ts";
 import type { Hop } from "../../../../../test/support/http/one-hop.ts";
 import {
   allows,
-  asksHttp,
   COMMON,
+  checkText,
   denies,
   GET,
-  guarded,
+  httpProvider,
   post,
-  said,
-  seesBody,
+  providerWithBody,
+  withExtAuthz,
 } from "../../../../../test/support/mesh/ext-authz-fixture.ts";
 import { SeededRandom } from "../../../../base/clock.ts";
-import { UNANSWERED_MAX } from "../client.ts";
+import { PENDING_CHECKS_MAX } from "../client.ts";
 
 test("a denial too long to be told denies, also where the authority fails open", () => {
   const length = 300_000;
   const long = `HTTP/1.1 403 no\r\ncontent-length: ${length}\r\n\r\n${"x".repeat(length)}`;
-  const { hop } = guarded(long, asksHttp("gate", { failsOpen: true }));
-  hop.say(GET).pass(1_500);
+  const { hop } = withExtAuthz(long, httpProvider("gate", { failsOpen: true }));
+  hop.send(GET).pass(1_500);
   expect([hop.statuses, hop.seen]).toEqual([[403], ""]);
   hop.expectNothingLeft();
 });
 
 test("nobody gets by an authority that fails open with a head that has no room in the question", () => {
   const grpc = { ...COMMON, name: "opa", host: "gate.default.mesh", form: "grpc" } as const;
-  const { hop } = guarded(undefined, { ...grpc, statusOnError: 403, failsOpen: true });
-  hop.say(`GET / HTTP/1.1\r\nhost: a\r\nx: ${"\xff".repeat(50_000)}\r\n\r\n`);
+  const { hop } = withExtAuthz(undefined, { ...grpc, statusOnError: 403, failsOpen: true });
+  hop.send(`GET / HTTP/1.1\r\nhost: a\r\nx: ${"\xff".repeat(50_000)}\r\n\r\n`);
   expect([hop.statuses, hop.seen]).toEqual([[431], ""]);
   hop.expectNothingLeft();
 });
 
 test("what it allows with changes that have no room is refused, also where it fails open", () => {
-  const { hop } = guarded(
+  const { hop } = withExtAuthz(
     allows(`x-a: ${"a".repeat(7_000)}\r\n`),
-    asksHttp("gate", { failsOpen: true }),
+    httpProvider("gate", { failsOpen: true }),
   );
-  hop.say(GET);
+  hop.send(GET);
   expect([hop.statuses, hop.seen]).toEqual([[403], ""]);
 });
 
 test("an authority that gives no answer refuses, or lets pass where it fails open", () => {
   const unusable = [undefined, "HTTP/1.1 500 x\r\ncontent-length: 0\r\n\r\n", "SSH-2.0-x\r\n\r\n"];
-  for (const answer of unusable) {
+  for (const response of unusable) {
     for (const [more, status] of [
       [{}, 403],
       [{ statusOnError: 503 }, 503],
       [{ failsOpen: true }, 200],
     ] as const) {
-      const { hop } = guarded(answer, asksHttp("gate", more));
-      hop.say(GET).pass(1_500);
-      expect([answer, hop.statuses]).toEqual([answer, [status]]);
+      const { hop } = withExtAuthz(response, httpProvider("gate", more));
+      hop.send(GET).pass(1_500);
+      expect([response, hop.statuses]).toEqual([response, [status]]);
       expect(hop.seen === "").toBe(status !== 200);
       hop.expectNothingLeft();
     }
   }
-  const { hop } = guarded(allows(), asksHttp("gate", { port: 9001 })); // no service has it
-  hop.say(GET);
+  const { hop } = withExtAuthz(allows(), httpProvider("gate", { port: 9001 })); // no service has it
+  hop.send(GET);
   expect(hop.statuses).toEqual([403]);
   expect(hop.mesh.server.warnings).toHaveLength(1);
 });
 
 test("one that is dead does not take the room of all requests that wait", () => {
-  const { hop } = guarded(undefined, asksHttp("gate", { failsOpen: true, timeoutMs: 3_000 }));
-  const clients = Array.from({ length: UNANSWERED_MAX + 1 }, () => hop.dial());
+  const { hop } = withExtAuthz(
+    undefined,
+    httpProvider("gate", { failsOpen: true, timeoutMs: 3_000 }),
+  );
+  const clients = Array.from({ length: PENDING_CHECKS_MAX + 1 }, () => hop.dial());
   for (const client of clients) client.send(bytesOfLatin1(GET));
   hop.pass(500);
   expect(clients.some(({ text }) => text !== "")).toBe(false); // it may be slow: a crowd does not get by it
-  hop.pass(1_000).say(GET);
+  hop.pass(1_000).send(GET);
   expect(hop.statuses).toEqual([200]);
-  hop.pass(3_000).say(GET).pass(100);
+  hop.pass(3_000).send(GET).pass(100);
   expect(hop.statuses).toEqual([200]); // it is asked again
 });
 
@@ -85,24 +88,24 @@ test("an authority that wants the body sees it, however it comes, and the app ge
     ["transfer-encoding: chunked", chunks],
   ] as const) {
     for (const pieces of [[body], [...body]]) {
-      const { hop, questions } = guarded(allows("x-role: guest\r\n"), seesBody());
-      hop.say(post(fields, pieces.length === 1 ? body : ""));
+      const { hop, checks } = withExtAuthz(allows("x-role: guest\r\n"), providerWithBody());
+      hop.send(post(fields, pieces.length === 1 ? body : ""));
       if (pieces.length > 1) {
-        expect(questions).toHaveLength(0);
-        for (const piece of pieces) hop.say(piece);
+        expect(checks).toHaveLength(0);
+        for (const piece of pieces) hop.send(piece);
       }
-      expect(questions[0]?.text.match(PARTIAL)?.slice(1)).toEqual(["false", "8", "abcdefgh"]);
+      expect(checks[0]?.text.match(PARTIAL)?.slice(1)).toEqual(["false", "8", "abcdefgh"]);
       expect(hop.statuses).toEqual([200]);
       expect(hop.seen).toContain("x-role: guest");
       expect(hop.seen).toEndWith(body);
-      hop.say(GET); // which has none
+      hop.send(GET); // which has none
       expect(
-        said(questions)
+        checkText(checks)
           .match(/content-length: \d/g)
           ?.at(-1),
       ).toBe("content-length: 0");
       hop.expectNothingLeft();
-      expect(hop.mesh.server.plane.context.heldBytes).toBe(0);
+      expect(hop.mesh.server.plane.context.pausedBytes).toBe(0);
     }
   }
 });
@@ -110,13 +113,13 @@ test("an authority that wants the body sees it, however it comes, and the app ge
 test("a longer body is refused, or seen as far as wanted", () => {
   const chunked = post("transfer-encoding: chunked", "9\r\nabcdefghi\r\n");
   for (const text of [post("content-length: 9", "abcdefghi"), chunked]) {
-    const refused = guarded(allows(), seesBody());
-    refused.hop.say(text);
-    expect([refused.hop.statuses, refused.questions.length]).toEqual([[413], 0]);
-    const { hop, questions } = guarded(allows(), seesBody(true));
-    hop.say(text);
-    expect(questions[0]?.text.match(PARTIAL)?.slice(1)).toEqual(["true", "8", "abcdefgh"]);
-    if (text === chunked) hop.say("0\r\n\r\n");
+    const refused = withExtAuthz(allows(), providerWithBody());
+    refused.hop.send(text);
+    expect([refused.hop.statuses, refused.checks.length]).toEqual([[413], 0]);
+    const { hop, checks } = withExtAuthz(allows(), providerWithBody(true));
+    hop.send(text);
+    expect(checks[0]?.text.match(PARTIAL)?.slice(1)).toEqual(["true", "8", "abcdefgh"]);
+    if (text === chunked) hop.send("0\r\n\r\n");
     expect(hop.statuses).toEqual([200]);
     expect(hop.seen).toContain("abcdefghi");
     hop.expectNothingLeft();
@@ -124,9 +127,9 @@ test("a longer body is refused, or seen as far as wanted", () => {
 });
 
 test("a body that is wanted after its client was paused for something else comes on", () => {
-  const { hop, questions } = guarded(allows(), seesBody());
-  hop.say(GET + post("content-length: 2", "a")).say("b");
-  expect([hop.statuses, said(questions).match(/GET|POST/g)]).toEqual([
+  const { hop, checks } = withExtAuthz(allows(), providerWithBody());
+  hop.send(GET + post("content-length: 2", "a")).send("b");
+  expect([hop.statuses, checkText(checks).match(/GET|POST/g)]).toEqual([
     [200, 200],
     ["GET", "POST"],
   ]);
@@ -134,23 +137,23 @@ test("a body that is wanted after its client was paused for something else comes
 });
 
 test("who waits to be told sends his body, and who never sends it is not waited for", () => {
-  const { hop, questions } = guarded(allows(), seesBody());
-  hop.say(post("content-length: 2\r\nexpect: 100-continue"));
+  const { hop, checks } = withExtAuthz(allows(), providerWithBody());
+  hop.send(post("content-length: 2\r\nexpect: 100-continue"));
   expect(hop.client.text).toBe("HTTP/1.1 100 Continue\r\n\r\n");
-  hop.say("ab");
-  expect([hop.client.text.match(/200 OK/g), questions.length]).toEqual([["200 OK"], 1]);
-  const slow = guarded(allows(), seesBody());
-  slow.hop.say(post("content-length: 2", "a")).pass(31_000);
-  expect([slow.hop.statuses, slow.questions.length]).toEqual([[408], 0]);
-  expect(slow.hop.mesh.server.plane.context.heldBytes).toBe(0);
+  hop.send("ab");
+  expect([hop.client.text.match(/200 OK/g), checks.length]).toEqual([["200 OK"], 1]);
+  const slow = withExtAuthz(allows(), providerWithBody());
+  slow.hop.send(post("content-length: 2", "a")).pass(31_000);
+  expect([slow.hop.statuses, slow.checks.length]).toEqual([[408], 0]);
+  expect(slow.hop.mesh.server.plane.context.pausedBytes).toBe(0);
 });
 
 test("no answer follows half an interim one", () => {
-  const { hop } = guarded(allows(), seesBody());
+  const { hop } = withExtAuthz(allows(), providerWithBody());
   let writes = 0;
   hop.mesh.fabric.faultAt = (_stream, step) =>
     step === "write" && writes++ === 0 ? { is: "takes", bytes: 10 } : undefined;
-  hop.say(post("content-length: 2\r\nexpect: 100-continue")).say("ab");
+  hop.send(post("content-length: 2\r\nexpect: 100-continue")).send("ab");
   expect(hop.client.text).toBe("HTTP/1.1 1");
   hop.expectNothingLeft();
 });
@@ -158,7 +161,7 @@ test("no answer follows half an interim one", () => {
 test("the bodies of one caller leave room for those of another", () => {
   const mebibyte = 1_048_576;
   const body = { bytesMax: mebibyte, allowsPartial: false, isRaw: false };
-  const { hop, questions } = guarded(allows(), asksHttp("gate", { body }));
+  const { hop, checks } = withExtAuthz(allows(), httpProvider("gate", { body }));
   const almost = new Uint8Array(mebibyte - 1);
   const greedy = Array.from({ length: 34 }, () => hop.dial());
   for (const client of greedy) {
@@ -168,26 +171,26 @@ test("the bodies of one caller leave room for those of another", () => {
   hop.pass(10);
   expect(greedy.filter(({ text }) => text.startsWith("HTTP/1.1 503"))).toHaveLength(3);
   const modest = hop.dial("10.0.0.8");
-  hop.say(post(`content-length: ${mebibyte}`), modest);
+  hop.send(post(`content-length: ${mebibyte}`), modest);
   modest.send(almost);
-  hop.say("x", modest);
-  expect([modest.text.slice(0, 12), questions.length]).toEqual(["HTTP/1.1 200", 1]);
+  hop.send("x", modest);
+  expect([modest.text.slice(0, 12), checks.length]).toEqual(["HTTP/1.1 200", 1]);
 });
 
 /** Allows what asks for /yes, if it answers properly at all. */
-function misbehave(question: TextEnd, hop: Hop, random: SeededRandom): void {
-  const asked = question.take();
-  const moods = [
-    () => question.stream?.reset(),
-    () => question.end(),
+function misbehave(check: TextEnd, hop: Hop, random: SeededRandom): void {
+  const request = check.take();
+  const faults = [
+    () => check.stream?.reset(),
+    () => check.end(),
     () => {},
-    () => question.send("HTTP/1.1 200 OK\r\n"),
-    () => question.send("HTTP/1.1 500 x\r\ncontent-length: 0\r\n\r\n"),
-    () => question.send("x\r\n\r\n"),
+    () => check.send("HTTP/1.1 200 OK\r\n"),
+    () => check.send("HTTP/1.1 500 x\r\ncontent-length: 0\r\n\r\n"),
+    () => check.send("x\r\n\r\n"),
   ];
-  const answer = asked.includes("/yes") ? allows("x-role: guest\r\n") : denies;
-  const well = () => hop.mesh.clock.after(random.unit() * 1_200, () => question.send(answer));
-  if (asked.includes("POST")) (moods[Math.floor(random.unit() * 20)] ?? well)();
+  const response = request.includes("/yes") ? allows("x-role: guest\r\n") : denies;
+  const well = () => hop.mesh.clock.after(random.unit() * 1_200, () => check.send(response));
+  if (request.includes("POST")) (faults[Math.floor(random.unit() * 20)] ?? well)();
 }
 
 test("whatever clients and authorities do, only what was allowed passes, and nothing is left", () => {
@@ -198,7 +201,7 @@ test("whatever clients and authorities do, only what was allowed passes, and not
   ];
   for (let seed = 1; seed <= 8; seed++) {
     const random = new SeededRandom(seed);
-    const { hop } = guarded((question) => misbehave(question, hop, random), seesBody(true));
+    const { hop } = withExtAuthz((check) => misbehave(check, hop, random), providerWithBody(true));
     const { clock, server } = hop.mesh;
     for (let i = 0; i < 60; i++) {
       const client = hop.dial();
@@ -215,7 +218,7 @@ test("whatever clients and authorities do, only what was allowed passes, and not
     hop.pass(60_000);
     expect(hop.seen).toContain("/yes");
     expect(hop.seen).not.toContain("/no");
-    const { heldBytes, heldRequests } = server.plane.context;
+    const { pausedBytes: heldBytes, pausedRequests: heldRequests } = server.plane.context;
     expect([heldBytes, heldRequests]).toEqual([0, 0]);
     hop.expectNothingLeft();
   }

@@ -5,33 +5,33 @@ import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../../test/support/http/naive-http1.ts";
 import {
   allows,
-  asksHttp,
   COMMON,
-  EVERYBODY,
+  checkText,
   GET,
-  guarded,
-  said,
+  httpProvider,
+  MATCH_ALL,
+  withExtAuthz,
 } from "../../../../../test/support/mesh/ext-authz-fixture.ts";
 import { SERVER_ID, SERVER_NAME } from "../../../../../test/support/mesh/mesh-fixture.ts";
 import type { AuthorizationRule } from "../../../../policy/authorization-rules.ts";
-import type { Authority } from "../../../../policy/ext-authz-provider.ts";
+import type { ExtAuthzProvider } from "../../../../policy/ext-authz-provider.ts";
 import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
 import { editQuery } from "../query.ts";
 
-const GRPC: Authority = {
+const GRPC: ExtAuthzProvider = {
   ...{ ...COMMON, name: "opa", host: "gate.default.mesh", statusOnError: 403 },
   form: "grpc",
 };
 const TO_REMOVE = "x-envoy-auth-headers-to-remove";
 const roleIs = (value: string): AuthorizationRule => ({
-  ...EVERYBODY,
+  ...MATCH_ALL,
   when: [{ key: { is: "header", name: "x-role" }, values: [value] }],
 });
 
 /** Authorities by name, each with the rule that asks it and with its answer. */
-function asking(by: Record<string, readonly [AuthorizationRule, string]>) {
+function withProviders(by: Record<string, readonly [AuthorizationRule, string]>) {
   const outside = Object.entries(by).map(([name, [rule]]) => ({
-    authority: asksHttp(name, {
+    provider: httpProvider(name, {
       host: "gate.default.mesh",
       shown: ["x-role", "x-forwarded-for", "authorization", "x-why"],
       added: [["x-asked-as", name]],
@@ -39,15 +39,15 @@ function asking(by: Record<string, readonly [AuthorizationRule, string]>) {
     } as never),
     policies: [{ policy: `default/${name}`, rules: [rule] }],
   }));
-  const answer = (question: TextEnd): void => {
-    const name = question.text.match(/(?<=x-asked-as: )\w+/g)?.at(-1) ?? "";
-    question.send(bytesOfLatin1(by[name]?.[1] ?? ""));
+  const respond = (check: TextEnd): void => {
+    const name = check.text.match(/(?<=x-asked-as: )\w+/g)?.at(-1) ?? "";
+    check.send(bytesOfLatin1(by[name]?.[1] ?? ""));
   };
-  return guarded(answer, undefined, { outside });
+  return withExtAuthz(respond, undefined, { outside });
 }
 
 test("the second authority sees the request as the first one left it, and so do its rules", () => {
-  const { hop, questions } = asking({
+  const { hop, checks } = withProviders({
     a: [
       roleIs("admin"),
       allows(`x-role: guest\r\nx-why: \xc3\xa9\r\n${TO_REMOVE}: authorization\r\n`),
@@ -55,9 +55,9 @@ test("the second authority sees the request as the first one left it, and so do 
     b: [roleIs("guest"), allows("x-role: owner\r\n")],
     c: [roleIs("admin"), "HTTP/1.1 500 never asked\r\n\r\n"],
   });
-  hop.say(GET);
+  hop.send(GET);
   expect(hop.statuses).toEqual([200]);
-  const [, first = "", second = "", ...more] = said(questions).split("GET /check");
+  const [, first = "", second = "", ...more] = checkText(checks).split("GET /check");
   expect(first).toContain("\r\nx-role: admin\r\nauthorization: me\r\n");
   expect(second).toMatch(/x-role: guest\r\nx-why: \xc3\xa9\r\n[\s\S]*x-asked-as: b/);
   expect(second).not.toMatch(/admin|authorization/);
@@ -68,12 +68,12 @@ test("the second authority sees the request as the first one left it, and so do 
 });
 
 test("a rule that holds only for what a later authority wrote asks nobody", () => {
-  const { hop, questions } = asking({
+  const { hop, checks } = withProviders({
     a: [roleIs("guest"), "HTTP/1.1 500 never asked\r\n\r\n"],
     b: [roleIs("admin"), allows("x-role: guest\r\n")],
   });
-  hop.say(GET);
-  expect([hop.statuses, said(questions).match(/(?<=x-asked-as: )./g)]).toEqual([[200], ["b"]]);
+  hop.send(GET);
+  expect([hop.statuses, checkText(checks).match(/(?<=x-asked-as: )./g)]).toEqual([[200], ["b"]]);
 });
 
 test("what the agent adds can be replaced and removed like what the client sent", () => {
@@ -85,20 +85,20 @@ test("what the agent adds can be replaced and removed like what the client sent"
     [`x-role: a\r\n${TO_REMOVE}: x-role, x-forwarded-for\r\n`, null],
     ["x-forwarded-for: a\r\nx-forwarded-for: b\r\n", ["x-forwarded-for: b"]],
   ] as const) {
-    const { hop, questions } = asking({ a: [EVERYBODY, allows(fields)] });
-    hop.say(GET);
-    expect(said(questions)).toContain("\r\nx-forwarded-for: 10.0.0.7\r\n");
+    const { hop, checks } = withProviders({ a: [MATCH_ALL, allows(fields)] });
+    hop.send(GET);
+    expect(checkText(checks)).toContain("\r\nx-forwarded-for: 10.0.0.7\r\n");
     expect([fields, hop.seen.match(/x-forwarded-for: .*/g)]).toEqual([fields, seen as never]);
     if (fields.startsWith("x-role")) expect(hop.seen).not.toContain("x-role");
   }
 });
 
 test("a client cannot write a header that its authority replaces or removes in another way", () => {
-  const answer = allows(`x-role: guest\r\n${TO_REMOVE}: x-secret\r\n`);
-  const { hop, questions } = asking({ a: [EVERYBODY, answer], b: [EVERYBODY, allows()] });
+  const response = allows(`x-role: guest\r\n${TO_REMOVE}: x-secret\r\n`);
+  const { hop, checks } = withProviders({ a: [MATCH_ALL, response], b: [MATCH_ALL, allows()] });
   const forged = "X_Role: admin\r\nx.role: admin\r\nx_secret: 1\r\nx_other: 2\r\n";
-  hop.say(`GET / HTTP/1.1\r\nhost: shop\r\n${forged}\r\n`);
-  expect([hop.statuses, questions.length > 0]).toEqual([[200], true]);
+  hop.send(`GET / HTTP/1.1\r\nhost: shop\r\n${forged}\r\n`);
+  expect([hop.statuses, checks.length > 0]).toEqual([[200], true]);
   expect(hop.seen.match(/^.*(role|secret|other).*$/gm)).toEqual(["x_other: 2", "x-role: guest"]);
 });
 
@@ -127,15 +127,15 @@ test("changes of the query hold for the app, for policies and for the next autho
   const message = "\x1a\x0b\x3a\x06\x0a\x01a\x12\x011\x42\x01b";
   const body = `\0\0\0\0${String.fromCharCode(message.length)}${message}`;
   const head = `HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ntransfer-encoding: chunked\r\n\r\n`;
-  const says = `${head}${body.length.toString(16)}\r\n${body}\r\n0\r\ngrpc-status: 0\r\n\r\n`;
+  const response = `${head}${body.length.toString(16)}\r\n${body}\r\n0\r\ngrpc-status: 0\r\n\r\n`;
   const by = (name: string) => ({
-    authority: { ...GRPC, name },
-    policies: [{ policy: "default/asks", rules: [EVERYBODY] }],
+    provider: { ...GRPC, name },
+    policies: [{ policy: "default/asks", rules: [MATCH_ALL] }],
   });
-  const { hop, questions } = guarded(says, undefined, { outside: [by("a"), by("b")] });
-  hop.say(GET);
+  const { hop, checks } = withExtAuthz(response, undefined, { outside: [by("a"), by("b")] });
+  hop.send(GET);
   expect(hop.statuses).toEqual([200]);
-  expect(said(questions).match(/\/a\?\w+(=1)?/g)).toEqual(["/a?b", "/a?b", "/a?a=1", "/a?a=1"]);
+  expect(checkText(checks).match(/\/a\?\w+(=1)?/g)).toEqual(["/a?b", "/a?b", "/a?a=1", "/a?a=1"]);
   expect(hop.seen).toStartWith("GET /a?a=1 HTTP/1.1\r\nhost: shop\r\n");
   hop.expectNothingLeft();
 });
@@ -145,13 +145,13 @@ test("by gRPC it sees in x-forwarded-client-cert who calls, as the app does", ()
     `syntax = "proto3"; message Http { map<string, string> headers = 3; } message Request { Http http = 2; }
     message Attributes { Request request = 4; } message Check { Attributes attributes = 1; }`,
   );
-  const { hop, questions } = guarded(undefined, GRPC);
+  const { hop, checks } = withExtAuthz(undefined, GRPC);
   const identity = "spiffe://mesh/ns/shop/sa/cart";
   const peer = { identity, serverName: SERVER_NAME, alpn: ALPN_HTTP, as: SERVER_ID };
   const client = new TextEnd();
   client.attach(hop.mesh.server.arrive(client, { address: "10.0.0.9", mesh: peer }));
-  hop.say(GET.replace("\r\n\r\n", "\r\nx-forwarded-client-cert: forged\r\n\r\n"), client);
-  const [, message = ""] = questions[0]?.text.split("\r\n\r\n") ?? [];
+  hop.send(GET.replace("\r\n\r\n", "\r\nx-forwarded-client-cert: forged\r\n\r\n"), client);
+  const [, message = ""] = checks[0]?.text.split("\r\n\r\n") ?? [];
   expect(root.lookupType("Check").decode(bytesOfLatin1(message).slice(5)).toJSON()).toMatchObject({
     attributes: {
       request: {

@@ -3,7 +3,7 @@ import type { PendingStep } from "../../api/session/adoption.ts";
 import type { StepDeps } from "./step-run.ts";
 import type { Steps, StepVerdict } from "./steps.ts";
 
-export class StepsWhenSent {
+export class LazySteps {
   readonly #deps: StepDeps;
   #steps: Steps | undefined;
 
@@ -11,13 +11,13 @@ export class StepsWhenSent {
     this.#deps = deps;
   }
 
-  async judge(step: PendingStep): Promise<StepVerdict> {
+  async evaluate(step: PendingStep): Promise<StepVerdict> {
     this.#steps ??= new (await import("./steps.ts")).Steps(this.#deps);
-    return this.#steps.judge(step);
+    return this.#steps.evaluate(step);
   }
 
-  follow(step: PendingStep | undefined): void {
-    this.#steps?.follow(step);
+  update(step: PendingStep | undefined): void {
+    this.#steps?.update(step);
   }
 
   stop(): void {

@@ -7,19 +7,19 @@ import type {
   OperationMatch,
   SourceMatch,
 } from "../authorization-rules.ts";
-import type { Asked } from "../authz/attributes.ts";
+import type { AuthzInput } from "../authz/attributes.ts";
 import { type Action, AUTHORITY, type RulePart, ruleMiss } from "../authz/clauses.ts";
 import { FORWARDED_FOR } from "../authz/client-address.ts";
 import { claimName } from "../authz/recorded-claims.ts";
 import type { LocalWorkload } from "../local-workload.ts";
 
 /** The workload that is called, as the compiler left it. */
-export type Judged = Pick<
+export type CalledWorkload = Pick<
   LocalWorkload,
   "name" | "namespace" | "identity" | "labels" | "authorization" | "rateLimits"
 >;
 
-export interface Question extends Asked {
+export interface ExplainInput extends AuthzInput {
   /** Canonical host of the service that was meant. */
   readonly service?: string | undefined;
   /** Header names (lower case), PATH and AUTHORITY, whose values somebody did not keep. */
@@ -38,30 +38,30 @@ export type RuleOutcome =
 
 export function ruleOutcome(
   rule: AuthorizationRule,
-  question: Question,
+  input: ExplainInput,
   action: Action,
 ): RuleOutcome {
-  const { notKept } = question;
-  const isUnsure = notKept.size > 0 && hangsOn(rule, notKept);
+  const { notKept } = input;
+  const isUnsure = notKept.size > 0 && dependsOn(rule, notKept);
   // Fewer clauses match more: what fails without them fails with them.
-  const part = ruleMiss(isUnsure ? without(rule, notKept) : rule, question, action);
+  const part = ruleMiss(isUnsure ? without(rule, notKept) : rule, input, action);
   if (part !== undefined) return { is: "no_match", part };
   return { is: isUnsure ? "unknown" : "match" };
 }
 
 type Names = ReadonlySet<string>;
 
-const hangsOn = ({ from, to, when }: AuthorizationRule, notKept: Names): boolean =>
-  from.some((source) => hangsOnForwarded(source, notKept)) ||
-  to.some((operation) => fieldNotKept(operation, notKept) !== undefined) ||
-  when.some((condition) => isNotKept(condition, notKept));
+const dependsOn = ({ from, to, when }: AuthorizationRule, notKept: Names): boolean =>
+  from.some((source) => dependsOnForwarded(source, notKept)) ||
+  to.some((operation) => unrecordedField(operation, notKept) !== undefined) ||
+  when.some((condition) => isUnrecorded(condition, notKept));
 
-const hangsOnForwarded = ({ remoteIpBlocks, notRemoteIpBlocks }: SourceMatch, notKept: Names) =>
+const dependsOnForwarded = ({ remoteIpBlocks, notRemoteIpBlocks }: SourceMatch, notKept: Names) =>
   (remoteIpBlocks ?? notRemoteIpBlocks) !== undefined && notKept.has(FORWARDED_FOR);
 
 const without = ({ from, to, when }: AuthorizationRule, notKept: Names): AuthorizationRule => ({
   from: from.map((source) =>
-    hangsOnForwarded(source, notKept)
+    dependsOnForwarded(source, notKept)
       ? { ...source, remoteIpBlocks: undefined, notRemoteIpBlocks: undefined }
       : source,
   ),
@@ -70,7 +70,7 @@ const without = ({ from, to, when }: AuthorizationRule, notKept: Names): Authori
     ...(notKept.has(PATH) ? { paths: undefined, notPaths: undefined } : {}),
     ...(notKept.has(AUTHORITY) ? { hosts: undefined, notHosts: undefined } : {}),
   })),
-  when: when.filter((condition) => !isNotKept(condition, notKept)),
+  when: when.filter((condition) => !isUnrecorded(condition, notKept)),
 });
 
 const FIELDS = [
@@ -81,13 +81,13 @@ const FIELDS = [
 ] as const;
 
 /** The first field of the operation that asks for something that was not kept. */
-export const fieldNotKept = (
+export const unrecordedField = (
   operation: OperationMatch,
   notKept: Names,
 ): (typeof FIELDS)[number][0] | undefined =>
   FIELDS.find(([name, of]) => operation[name] !== undefined && notKept.has(of))?.[0];
 
-export const isNotKept = ({ key }: ConditionMatch, notKept: Names): boolean =>
+export const isUnrecorded = ({ key }: ConditionMatch, notKept: Names): boolean =>
   (key.is === "header" && notKept.has(key.name)) ||
   (key.is === "claim" && notKept.has(claimName(key.path))) ||
   (key.is === "remote.ip" && notKept.has(FORWARDED_FOR));

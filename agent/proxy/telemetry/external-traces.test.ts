@@ -42,7 +42,7 @@ test("callers without an identity force only so many samples, and members are no
   expect(mesh.spans.splice(0)).toHaveLength(10);
   mesh.apply(providerDocuments() + sampling(0, ", outsideTracesPerSecond: 1"));
   expect(continued(mesh, "plaintext", 30)).toBe(2);
-  mesh.ask(SAMPLED, { times: 30 });
+  mesh.request(SAMPLED, { times: 30 });
   expect(mesh.spans).toHaveLength(2 + 60);
 });
 

@@ -1,6 +1,6 @@
 // Bounds the sampling that callers from outside the mesh can force. Beyond the bound the agent restarts the trace, as W3C allows at a trust boundary.
 // https://www.w3.org/TR/trace-context/#denial-of-service
-import { Budgets } from "../../base/keyed-rate-limiter.ts";
+import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -13,11 +13,11 @@ const BURST_SECONDS = 10;
 /** Different rates that a thread has seen. One more starts all budgets anew. */
 const RATES_MAX = 1_024;
 
-export class OutsideTraces implements TraceGate {
+export class ExternalTraceLimiter implements TraceGate {
   readonly #deps: Pick<DataPlaneDeps, "clock" | "metrics">;
   readonly #context = new TraceContext();
   /** By rate, and not by rule: each snapshot has new rules, and must not refill a budget. */
-  readonly #budgets = new Map<number, Budgets>();
+  readonly #limiters = new Map<number, KeyedRateLimiter>();
   #restarted: Counter | undefined;
 
   constructor(deps: Pick<DataPlaneDeps, "clock" | "metrics">) {
@@ -25,23 +25,23 @@ export class OutsideTraces implements TraceGate {
   }
 
   limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void {
-    const perSecond = rule?.outsidePerSecond ?? byDefault;
+    const perSecond = rule?.externalPerSecond ?? byDefault;
     if (rule === undefined || perSecond === undefined || rule.percent === 100) return;
     this.#context.read(head);
     if (this.#context.isSampled !== true) return;
-    if (perSecond > 0 && this.#budgetsAt(perSecond).take(owner) === 0) return;
+    if (perSecond > 0 && this.#limiterFor(perSecond).take(owner) === 0) return;
     for (const name of TRACE_HEADERS) head.drop(name);
     this.#restarted ??= this.#deps.metrics.counter("ironmesh_traces_restarted_total");
     this.#restarted.add();
   }
 
-  #budgetsAt(perSecond: number): Budgets {
-    const known = this.#budgets.get(perSecond);
+  #limiterFor(perSecond: number): KeyedRateLimiter {
+    const known = this.#limiters.get(perSecond);
     if (known !== undefined) return known;
-    if (this.#budgets.size >= RATES_MAX) this.#budgets.clear();
-    const budget = { burst: BURST_SECONDS * perSecond, regainMs: 1_000 / perSecond };
-    const made = new Budgets(budget, this.#deps.clock);
-    this.#budgets.set(perSecond, made);
+    if (this.#limiters.size >= RATES_MAX) this.#limiters.clear();
+    const budget = { burst: BURST_SECONDS * perSecond, refillMs: 1_000 / perSecond };
+    const made = new KeyedRateLimiter(budget, this.#deps.clock);
+    this.#limiters.set(perSecond, made);
     return made;
   }
 }

@@ -7,13 +7,13 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { EditCheck } from "../model/edits.ts";
 import { NamespaceView, sharedBy } from "./namespace-view.ts";
-import { PROBLEMS_MAX, specExcesses } from "./writer-rules.ts";
+import { PROBLEMS_MAX, specViolations } from "./writer-rules.ts";
 
 /**
  * The check for an admin's edits. It names the resources that a writer could have written before the edits, and could not afterwards.
  * The server does not record authors, so every such resource of the `written` namespaces counts. Edited resources are exempt.
  */
-export const laterCheck =
+export const escalationCheck =
   (written: ReadonlySet<string>): EditCheck =>
   (edits, documents) => {
     if (edits.every(({ before, after }) => sharedBy(before) === sharedBy(after))) return [];
@@ -26,10 +26,11 @@ export const laterCheck =
     ]);
     const problemsOf = (document: ResourceDocument): Problem[] => {
       const { namespace } = document.metadata;
-      const [excess] = specExcesses(document, after(namespace));
-      if (excess === undefined || specExcesses(document, before(namespace)).length > 0) return [];
-      const reason = `would exceed the role ${writerOf(namespace)} after this change: it ${excess[1]}`;
-      return [{ document: titleOf(document), path: excess[0], reason, severity: "error" }];
+      const [violation] = specViolations(document, after(namespace));
+      if (violation === undefined || specViolations(document, before(namespace)).length > 0)
+        return [];
+      const reason = `would exceed the role ${writerOf(namespace)} after this change: it ${violation[1]}`;
+      return [{ document: titleOf(document), path: violation[0], reason, severity: "error" }];
     };
     return untouched
       .filter(({ metadata }) => written.has(metadata.namespace))

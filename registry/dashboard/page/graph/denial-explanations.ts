@@ -1,24 +1,24 @@
 // Why calls of an edge are refused: asked of the server when somebody wants to know, and kept while the panel is open.
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
-import type { ExplainAnswer } from "../../../../agent/api/session/explain.ts";
+import type { ExplainResponse } from "../../../../agent/api/session/explain.ts";
 import { h } from "../ui/dom.ts";
 import { explain } from "../ui/server.ts";
 
 /** Explanations by the id of their edge. */
-export class Whys {
-  readonly #told = new Map<string, readonly string[]>();
+export class DenialExplanations {
+  readonly #cache = new Map<string, readonly string[]>();
 
   /** A button until it is pressed, then what the server says. Undefined: nothing is refused. */
-  show({ id, explain: asked }: EdgeView): HTMLElement | undefined {
-    if (asked === undefined) return undefined;
-    const told = this.#told.get(id);
-    if (told !== undefined) return linesOf(told);
+  show({ id, explain: query }: EdgeView): HTMLElement | undefined {
+    if (query === undefined) return undefined;
+    const cached = this.#cache.get(id);
+    if (cached !== undefined) return linesOf(cached);
     const button = h("button", { type: "button", class: "link" }, "Why refused?");
     button.addEventListener("click", async () => {
-      const command = `meshctl explain --from ${asked.from} --to ${asked.to}`;
-      const answer = await explain(asked);
-      const lines = [...(typeof answer === "string" ? [answer] : reasonsIn(answer)), command];
-      this.#told.set(id, lines);
+      const command = `meshctl explain --from ${query.from} --to ${query.to}`;
+      const response = await explain(query);
+      const lines = [...(typeof response === "string" ? [response] : reasonsIn(response)), command];
+      this.#cache.set(id, lines);
       button.replaceWith(linesOf(lines));
     });
     return button;
@@ -28,7 +28,7 @@ export class Whys {
 const linesOf = (lines: readonly string[]): HTMLElement =>
   h("span", { class: "notes" }, ...lines.map((line) => h("span", { class: "row" }, line)));
 
-function reasonsIn({ results }: ExplainAnswer): string[] {
+function reasonsIn({ results }: ExplainResponse): string[] {
   const denied = results.filter(({ explanation }) => explanation.verdict === "denied");
   if (denied.length > 0) return [...new Set(denied.map(({ explanation }) => explanation.reason))];
   return [

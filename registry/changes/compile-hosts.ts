@@ -6,15 +6,15 @@ import type { MeshSettings } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
 import {
-  PortBook,
+  PortAllocator,
   SLOTS_PER_BLOCK,
-  SlotBook,
+  SlotAllocator,
 } from "../../agent/policy/compile/inputs/allocators.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { Publication } from "../model/units.ts";
 import type { MeshState } from "../store/store.ts";
-import { isLocal, isLocalProblem, outlooksOf } from "./host-classes.ts";
-import type { Slice } from "./trial-slice.ts";
+import type { Slice } from "./dry-compile-slice.ts";
+import { isLocal, isLocalProblem, serviceScopeKeys } from "./host-classes.ts";
 
 /** Compiling for every host of a large mesh would block the server: beyond this many, those the change touches and the first
  *  of the others stand for all, since hosts differ only in the workloads they run. */
@@ -32,7 +32,7 @@ export interface Candidate {
 /** Writers leave the other half to admins and to hosts that join. */
 export const WRITER_SLOTS_MAX = SLOTS_MAX / 2;
 
-export interface Trial {
+export interface DryCompileResult {
   /** Those of all hosts, each once. */
   readonly problems: readonly Problem[];
   /** The shared counters that each host needs. */
@@ -40,57 +40,57 @@ export interface Trial {
 }
 
 /** Services and documents that a trial compiles before it lets the event loop answer pings. */
-const ITEMS_PER_TURN_MAX = 2_000;
+const ITEMS_PER_ITERATION_MAX = 2_000;
 
 /** Beyond this many services, one host of each outlook is compiled with them, and the others only with their own Workloads and policies. */
 const FEW_SERVICES_MAX = 200;
 
 /** Without a slice it compiles all that each host is sent. */
-export async function trialOf(
+export async function dryCompile(
   candidate: Candidate,
   hosts: readonly string[],
   slice?: Slice,
   fewServicesMax = FEW_SERVICES_MAX,
-): Promise<Trial> {
+): Promise<DryCompileResult> {
   const found = new Map<string, Problem>();
   const slotCounts = new Map<string, number>();
   const { catalog, publication } = candidate;
   const services = slice ? catalog.services.filter(slice.hasService) : catalog.services;
   const shared = slice?.sharedOf(publication.sharedDocuments) ?? publication.sharedDocuments;
-  const outlookOf =
-    services.length > fewServicesMax ? outlooksOf(publication) : (host: string) => host;
-  const slotsOfOutlook = new Map<string, number>();
+  const scopeOf =
+    services.length > fewServicesMax ? serviceScopeKeys(publication) : (host: string) => host;
+  const slotsOfScope = new Map<string, number>();
   let items = 0;
   for (const name of hosts) {
-    if (items > ITEMS_PER_TURN_MAX) {
+    if (items > ITEMS_PER_ITERATION_MAX) {
       await new Promise((resolve) => setImmediate(resolve));
       items = 0;
     }
     const all = [...shared, ...publication.scopedDocumentsFor(name)];
     const documents = slice?.documentsOf(name, all) ?? all;
-    const outlook = outlookOf(name);
-    const common = slotsOfOutlook.get(outlook);
+    const scope = scopeOf(name);
+    const common = slotsOfScope.get(scope);
     const part =
       common === undefined
         ? { resources: documents, services }
         : { resources: documents.filter(isLocal), services: [] };
     items += part.services.length + part.resources.length;
-    const { problems, slotCount } = trialOn(candidate, name, part);
+    const { problems, slotCount } = dryCompileHost(candidate, name, part);
     for (const problem of problems.filter((one) => common === undefined || isLocalProblem(one)))
       found.set(problemKey(problem), problem);
-    slotsOfOutlook.set(outlook, common ?? slotCount);
+    slotsOfScope.set(scope, common ?? slotCount);
     slotCounts.set(name, (common ?? 0) + slotCount);
   }
   return { problems: [...found.values()], slotCounts };
 }
 
 /** One host's compile. */
-export function trialOn(
+export function dryCompileHost(
   { state, mesh, catalog, publication }: Candidate,
   name: string,
   part?: Pick<CompileInput, "resources" | "services">,
 ): { readonly problems: readonly Problem[]; readonly slotCount: number } {
-  const slots = new SlotBook(0, SLOTS_MAX).draft();
+  const slots = new SlotAllocator(0, SLOTS_MAX).draft();
   const { problems } = compile({
     epoch: state.epoch,
     version: state.version,
@@ -100,9 +100,9 @@ export function trialOn(
     services: part?.services ?? catalog.services,
     endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
     slots,
-    ports: new PortBook().draft(),
+    ports: new PortAllocator().draft(),
   });
-  return { problems, slotCount: slots.taken.size * SLOTS_PER_BLOCK };
+  return { problems, slotCount: slots.allocated.size * SLOTS_PER_BLOCK };
 }
 
 export const problemKey = ({ document, path, reason }: Problem): string =>

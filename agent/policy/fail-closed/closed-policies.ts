@@ -2,7 +2,7 @@
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isPortText } from "../../api/schema/policy-values.ts";
 import { readAlternatives, readSelector } from "./closed-authorization.ts";
-import type { DocumentReader, Place } from "./document-reader.ts";
+import type { DocumentReader, FieldPath } from "./document-reader.ts";
 import { REPORTING_FIELDS } from "./enforced-fields.ts";
 
 /** An unknown mode is STRICT. `isUnsure`: whom or which ports it is for cannot be read, and the order among PeerAuthentications hangs
@@ -10,15 +10,15 @@ import { REPORTING_FIELDS } from "./enforced-fields.ts";
 export function closedPeerAuthentication(
   spec: unknown,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): { readonly spec: Mapping; readonly isUnsure: boolean } {
-  const { selector, mtls, portLevelMtls } = reader.read(spec, place);
-  const chosen = readSelector({ selector }, reader, place);
-  const ports = portLevelMtls === undefined ? {} : readPorts(portLevelMtls, reader, place);
+  const { selector, mtls, portLevelMtls } = reader.read(spec, path);
+  const chosen = readSelector({ selector }, reader, path);
+  const ports = portLevelMtls === undefined ? {} : readPorts(portLevelMtls, reader, path);
   const isUnsure = reader.count > 0;
   const rules = [{ from: [{ source: { notPrincipals: ["*"] } }] }];
   if (isUnsure) return { spec: { ...chosen, action: "DENY", rules }, isUnsure };
-  const at = place.in("portLevelMtls");
+  const at = path.in("portLevelMtls");
   const modes = Object.entries(ports).map(([port, one]) => [
     port,
     readMode(one, reader, at.item(port)),
@@ -26,23 +26,23 @@ export function closedPeerAuthentication(
   return {
     spec: {
       ...chosen,
-      ...(mtls === undefined ? {} : { mtls: readMode(mtls, reader, place.in("mtls")) }),
+      ...(mtls === undefined ? {} : { mtls: readMode(mtls, reader, path.in("mtls")) }),
       ...(portLevelMtls === undefined ? {} : { portLevelMtls: Object.fromEntries(modes) }),
     },
     isUnsure,
   };
 }
 
-function readPorts(ports: unknown, reader: DocumentReader, place: Place): Mapping {
-  const at = place.in("portLevelMtls");
+function readPorts(ports: unknown, reader: DocumentReader, path: FieldPath): Mapping {
+  const at = path.in("portLevelMtls");
   if (!isMapping(ports)) reader.note(at);
   else for (const port of Object.keys(ports)) if (!isPortText(port)) reader.note(at.item(port));
   return isMapping(ports) ? ports : {};
 }
 
-function readMode(mtls: unknown, reader: DocumentReader, place: Place): Mapping {
+function readMode(mtls: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const before = reader.count;
-  const read = reader.read(mtls, place);
+  const read = reader.read(mtls, path);
   return reader.count === before ? read : { mode: "STRICT" };
 }
 
@@ -51,25 +51,25 @@ const CLOSED_LIMIT = { requests: 1, per: "24h", burst: 1 };
 
 /** A limit counts more requests without the unknown parts of `to`, and in fewer buckets without those of `by`. One whose numbers are
  *  not all known lets one request a day pass. */
-export function closedRateLimit(spec: unknown, reader: DocumentReader, place: Place): Mapping {
-  const known = reader.read(spec, place);
-  const at = place.in("limits");
-  const limits = reader.filledList(known["limits"], at);
+export function closedRateLimit(spec: unknown, reader: DocumentReader, path: FieldPath): Mapping {
+  const known = reader.read(spec, path);
+  const at = path.in("limits");
+  const limits = reader.nonEmptyList(known["limits"], at);
   return {
-    ...readSelector(known, reader, place),
+    ...readSelector(known, reader, path),
     limits: (limits.length === 0 ? [{}] : limits).map((limit, i) =>
       readLimit(limit, reader, at.item(i)),
     ),
   };
 }
 
-function readLimit(limit: unknown, reader: DocumentReader, place: Place): Mapping {
+function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const before = reader.count;
-  const { name, to, by, requests, per, burst } = reader.read(limit, place);
-  if (requests === undefined && reader.count === before) reader.note(place.in("requests"));
+  const { name, to, by, requests, per, burst } = reader.read(limit, path);
+  if (requests === undefined && reader.count === before) reader.note(path.in("requests"));
   const areNumbersKnown = reader.count === before;
-  const operations = readAlternatives(to, "operation", reader, place.in("to"));
-  const apart = by === undefined ? {} : reader.read(by, place.in("by"));
+  const operations = readAlternatives(to, "operation", reader, path.in("to"));
+  const apart = by === undefined ? {} : reader.read(by, path.in("by"));
   const numbers = {
     requests,
     ...(per === undefined ? {} : { per }),
@@ -88,19 +88,19 @@ function readLimit(limit: unknown, reader: DocumentReader, place: Place): Mappin
 export function closedWorkload(
   spec: unknown,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
   name: string,
 ): unknown {
-  const { hosts = [], serviceAccount = "unknown", ...known } = reader.read(spec, place);
+  const { hosts = [], serviceAccount = "unknown", ...known } = reader.read(spec, path);
   const before = reader.count;
-  const read = reader.read(known["process"], place.in("process"));
-  if (reader.count === before && Object.keys(read).length !== 1) reader.note(place.in("process"));
-  const process = reader.count === before ? read : { user: nobodyFor(name) };
+  const read = reader.read(known["process"], path.in("process"));
+  if (reader.count === before && Object.keys(read).length !== 1) reader.note(path.in("process"));
+  const process = reader.count === before ? read : { user: unusedUserFor(name) };
   return { ...known, hosts, serviceAccount, process };
 }
 
 /** Each workload its own: two of the same processes would contradict each other. FNV-1a, 32 bits twice. */
-function nobodyFor(name: string): string {
+function unusedUserFor(name: string): string {
   const hash = (seed: number): string => {
     let sum = seed;
     for (let i = 0; i < name.length; i++) sum = Math.imul(sum ^ name.charCodeAt(i), 16_777_619);
@@ -113,15 +113,15 @@ function nobodyFor(name: string): string {
 export function closedConcurrencyLimit(
   spec: unknown,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): boolean {
   const before = reader.count;
-  const known = reader.read(spec, place);
-  readSelector(known, reader, place);
-  if (known["queue"] !== undefined) reader.read(known["queue"], place.in("queue"));
-  const at = place.in("weights");
+  const known = reader.read(spec, path);
+  readSelector(known, reader, path);
+  if (known["queue"] !== undefined) reader.read(known["queue"], path.in("queue"));
+  const at = path.in("weights");
   if (known["weights"] !== undefined)
-    reader.filledList(known["weights"], at).forEach((weight, i) => {
+    reader.nonEmptyList(known["weights"], at).forEach((weight, i) => {
       reader.read(weight, at.item(i));
     });
   return reader.count === before;
@@ -129,39 +129,41 @@ export function closedConcurrencyLimit(
 
 /** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
 const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", ...REPORTING_FIELDS];
-export const guardsNobody = (spec: unknown): boolean =>
+export const restrictsNoAccess = (spec: unknown): boolean =>
   isMapping(spec) && Object.keys(spec).every((name) => OPEN_MESH_FIELDS.includes(name));
 
 /** An unknown mode of the way out is the stricter one. Undefined: it may guard any workload in a way that is unknown. */
 export function closedMeshConfig(
   spec: unknown,
   reader: DocumentReader,
-  place: Place,
+  path: FieldPath,
 ): Mapping | undefined {
-  const known = reader.read(spec, place);
+  const known = reader.read(spec, path);
   const paths = known["pathNormalization"];
-  if (paths !== undefined) reader.read(paths, place.in("pathNormalization"));
+  if (paths !== undefined) reader.read(paths, path.in("pathNormalization"));
   const leftOut = REPORTING_FIELDS.filter((name) => isMapping(spec) && spec[name] !== known[name]);
-  if (reader.count > leftOut.length && !guardsNobody(spec)) return undefined;
-  const { outboundTrafficPolicy: way, extensionProviders: providers } = known;
+  if (reader.count > leftOut.length && !restrictsNoAccess(spec)) return undefined;
+  const { outboundTrafficPolicy: outbound, extensionProviders: providers } = known;
   return {
     ...known,
-    ...(way === undefined ? {} : { outboundTrafficPolicy: readWayOut(way, reader, place) }),
+    ...(outbound === undefined
+      ? {}
+      : { outboundTrafficPolicy: readOutboundPolicy(outbound, reader, path) }),
     ...(providers === undefined
       ? {}
-      : { extensionProviders: readProviders(providers, reader, place) }),
+      : { extensionProviders: readProviders(providers, reader, path) }),
   };
 }
 
-function readWayOut(way: unknown, reader: DocumentReader, place: Place): unknown {
+function readOutboundPolicy(outbound: unknown, reader: DocumentReader, path: FieldPath): unknown {
   const before = reader.count;
-  reader.read(way, place.in("outboundTrafficPolicy"));
-  return reader.count === before ? way : { mode: "REGISTRY_ONLY" };
+  reader.read(outbound, path.in("outboundTrafficPolicy"));
+  return reader.count === before ? outbound : { mode: "REGISTRY_ONLY" };
 }
 
 /** Policies that ask one that is left out refuse what they match. */
-function readProviders(providers: unknown, reader: DocumentReader, place: Place): unknown {
-  const at = place.in("extensionProviders");
+function readProviders(providers: unknown, reader: DocumentReader, path: FieldPath): unknown {
+  const at = path.in("extensionProviders");
   return reader.list(providers, at).filter((provider, i) => {
     const before = reader.count;
     reader.read(provider, at.item(i));

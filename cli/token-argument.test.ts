@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { withoutToken } from "./shown-token.ts";
+import { withoutToken } from "./token-argument.ts";
 
 test("a token is found wherever it stands among the words, and `-` takes its place", () => {
   const cases: [words: string[], after: string[]][] = [
@@ -25,7 +25,7 @@ test("a token is found wherever it stands among the words, and `-` takes its pla
     ],
   ];
   for (const [words, after] of cases)
-    expect(withoutToken(words)).toEqual({ token: "im1.eyJzZXJ2ZXJzIjpb", words: after });
+    expect(withoutToken(words)).toEqual({ token: "im1.eyJzZXJ2ZXJzIjpb", args: after });
 });
 
 test("words without a token are left alone", () => {

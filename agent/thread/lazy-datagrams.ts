@@ -3,7 +3,7 @@ import type { Log } from "../base/log.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import { exportsKeys } from "../os/sys/runtime.ts";
 import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
@@ -11,7 +11,7 @@ import type { Snapshot } from "../policy/snapshot.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { ThreadDatagrams } from "./datagrams.ts";
 
-export class DatagramsWhenDeclared {
+export class LazyDatagrams {
   readonly #loop: Loop;
   readonly #store: ListenerStore;
   readonly #config: ThreadConfig;
@@ -39,25 +39,25 @@ export class DatagramsWhenDeclared {
   }
 
   /** `isFollowed` is called in the order of the snapshots, when this one's datagrams are taken. */
-  follow(snapshot: Snapshot, workloads: readonly WorkloadListener[], isFollowed: () => void): void {
+  update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
     const { udpGateways = [] } = snapshot;
     const isDeclared = hasUdp(snapshot);
-    const follow = (): void => {
-      const { hearsDatagrams } = this.#config;
+    const update = (): void => {
+      const { receivesDatagrams } = this.#config;
       if (!this.#isClosed)
-        this.#loaded?.follow(
-          hearsDatagrams && isDeclared ? workloads : undefined,
-          hearsDatagrams ? udpGateways : [],
+        this.#loaded?.update(
+          receivesDatagrams && isDeclared ? workloads : undefined,
+          receivesDatagrams ? udpGateways : [],
         );
       this.#store.retireRest("datagrams");
-      isFollowed();
+      onApplied();
     };
     if (isDeclared || udpGateways.length > 0) {
       this.#loading ??= this.#loop.waitFor(this.#load());
       if (!exportsKeys()) this.#warn();
     }
-    if (this.#loading === undefined || this.#loaded !== undefined) follow();
-    else this.#loading = this.#loading.then(follow).catch(this.#fail);
+    if (this.#loading === undefined || this.#loaded !== undefined) update();
+    else this.#loading = this.#loading.then(update).catch(this.#fail);
   }
 
   #warn(): void {
@@ -89,7 +89,7 @@ export class DatagramsWhenDeclared {
   get accepted(): number {
     return this.#loaded?.accepted ?? 0;
   }
-  sockets(): readonly KeptDescriptor[] {
+  sockets(): readonly NamedDescriptor[] {
     return this.#loaded?.sockets() ?? [];
   }
   handOver(): void {

@@ -1,7 +1,7 @@
 // A person as the provider's claims describe them, and the roles that bindings give them. Pure.
 
 import { type Binding, isSubject } from "../../agent/api/operator/oidc.ts";
-import { leastRoles, type Role } from "../../agent/api/operator/roles.ts";
+import { normalizeRoles, type Role } from "../../agent/api/operator/roles.ts";
 import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 
@@ -9,7 +9,7 @@ import { hashOfSecret } from "../ca/secrets.ts";
 export const GROUPS_MAX = 500;
 const PLAIN_NAME = /^[A-Za-z0-9._@+-]{1,128}$/;
 
-export interface Person {
+export interface OidcUser {
   /** For the audit. It begins with `oidc:`, which no token's name can. */
   readonly name: string;
   /** As bindings write them; `sub:` first. */
@@ -17,7 +17,10 @@ export interface Person {
 }
 
 /** `claims`: of a verified ID token, with those of the UserInfo endpoint (OpenID Connect Core 5.1). */
-export function personOf(claims: Mapping & { readonly sub: string }, groupsClaim: string): Person {
+export function userFromClaims(
+  claims: Mapping & { readonly sub: string },
+  groupsClaim: string,
+): OidcUser {
   const { sub, email, email_verified: isVerified, preferred_username: username } = claims;
   // Lower-casing outside ASCII would make two addresses one (the Kelvin sign becomes `k`).
   const address =
@@ -49,5 +52,7 @@ export function claimAt(claims: Mapping, name: string): unknown {
 }
 
 /** Empty: the person has no access. */
-export const boundRoles = ({ subjects }: Person, bindings: readonly Binding[]): Role[] =>
-  leastRoles(bindings.flatMap(({ subject, roles }) => (subjects.includes(subject) ? roles : [])));
+export const boundRoles = ({ subjects }: OidcUser, bindings: readonly Binding[]): Role[] =>
+  normalizeRoles(
+    bindings.flatMap(({ subject, roles }) => (subjects.includes(subject) ? roles : [])),
+  );

@@ -1,4 +1,4 @@
-// The names by which a rule can refer to services and to other rules. The trial's slice follows them (trial-slice.ts).
+// The names by which a rule can refer to services and to other rules. The trial's slice follows them (dry-compile-slice.ts).
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 
 /** The hosts that an Istio rule is for, as it writes them. */
@@ -11,17 +11,17 @@ export function hostsIn({ spec }: ResourceDocument): readonly string[] {
 }
 
 export function mentions(document: ResourceDocument, names: ReadonlySet<string>): boolean {
-  for (const word of wordsOf(document)) if (names.has(word)) return true;
+  for (const name of referencedNames(document)) if (names.has(name)) return true;
   return false;
 }
 
 /** Among a rule's words if it has the field `delegate`. No DNS label looks like it. */
 const DELEGATE = "/delegate";
-const words = new WeakMap<ResourceDocument, ReadonlySet<string>>();
+const namesCache = new WeakMap<ResourceDocument, ReadonlySet<string>>();
 
 /** The first label of the document's name, and of each part between slashes of each text in its spec. */
-export function wordsOf(document: ResourceDocument): ReadonlySet<string> {
-  const known = words.get(document);
+export function referencedNames(document: ResourceDocument): ReadonlySet<string> {
+  const known = namesCache.get(document);
   if (known !== undefined) return known;
   const found = new Set([nameOf(document)]);
   const visit = (value: unknown): void => {
@@ -31,7 +31,7 @@ export function wordsOf(document: ResourceDocument): ReadonlySet<string> {
     for (const inner of Object.values(value)) visit(inner);
   };
   visit(document.spec);
-  words.set(document, found);
+  namesCache.set(document, found);
   return found;
 }
 
@@ -48,12 +48,12 @@ export function withDelegates(
   some: readonly ResourceDocument[],
   all: readonly ResourceDocument[],
 ): ResourceDocument[] {
-  const kept = new Set(some);
-  const names = new Set(some.filter(isParent).flatMap((one) => [...wordsOf(one)]));
-  return all.filter((one) => kept.has(one) || (isDelegate(one) && names.has(nameOf(one))));
+  const included = new Set(some);
+  const names = new Set(some.filter(isParent).flatMap((one) => [...referencedNames(one)]));
+  return all.filter((one) => included.has(one) || (isDelegate(one) && names.has(nameOf(one))));
 }
 
 export const isParent = (one: ResourceDocument): boolean =>
-  one.kind === "VirtualService" && wordsOf(one).has(DELEGATE);
+  one.kind === "VirtualService" && referencedNames(one).has(DELEGATE);
 export const isDelegate = (one: ResourceDocument): boolean =>
   one.kind === "VirtualService" && hostsIn(one).length === 0;

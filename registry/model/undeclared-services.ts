@@ -4,7 +4,10 @@ import { readWorkload } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { MeshState } from "../store/store.ts";
 
-export function foundServices({ resources, discovered }: MeshState): readonly DiscoveredService[] {
+export function undeclaredServices({
+  resources,
+  discovered,
+}: MeshState): readonly DiscoveredService[] {
   const declared = new Set(
     resources.flatMap(({ document }) =>
       (document.kind === "Workload" ? (readWorkload(document).services ?? []) : []).map(

@@ -7,21 +7,21 @@ import type { Sealer } from "./seal.ts";
 const SESSION_TTL_MS = 10_000;
 const RENEW_EVERY_MS = 4_000;
 
-interface ConsulBoardDeps {
+interface ConsulExchangeDeps {
   readonly consul: ConsulClient;
   readonly sealer: Sealer;
   readonly clock: Clock;
 }
 
-export class ConsulBoard {
-  readonly #place: string;
-  readonly #deps: ConsulBoardDeps;
+export class ConsulExchange {
+  readonly #keyPrefix: string;
+  readonly #deps: ConsulExchangeDeps;
   #session: string | undefined;
   #renewedAtMs = 0;
-  #told: string | undefined;
+  #published: string | undefined;
 
-  constructor(prefix: string, topic: string, deps: ConsulBoardDeps) {
-    this.#place = `${prefix}/${topic}/`;
+  constructor(prefix: string, topic: string, deps: ConsulExchangeDeps) {
+    this.#keyPrefix = `${prefix}/${topic}/`;
     this.#deps = deps;
   }
 
@@ -29,12 +29,12 @@ export class ConsulBoard {
   async exchange(text: string): Promise<readonly string[]> {
     const { consul, sealer } = this.#deps;
     const session = await this.#liveSession();
-    const own = this.#place + session;
-    if (text !== this.#told) {
+    const own = this.#keyPrefix + session;
+    if (text !== this.#published) {
       const isWritten = await consul.acquire(own, sealer.seal(own, text), session);
-      this.#told = isWritten ? text : undefined;
+      this.#published = isWritten ? text : undefined;
     }
-    const { value: entries } = await consul.getBelow(this.#place);
+    const { value: entries } = await consul.getBelow(this.#keyPrefix);
     // A text without a session is one that somebody copied there.
     const others = entries.filter(({ key, session: by }) => key !== own && key.endsWith(`/${by}`));
     return others.flatMap(({ key, value }) => sealer.open(key, value) ?? []);
@@ -50,17 +50,17 @@ export class ConsulBoard {
 
   async #liveSession(): Promise<string> {
     const { consul, clock } = this.#deps;
-    const held = this.#session;
-    if (held !== undefined && clock.nowMs() - this.#renewedAtMs < RENEW_EVERY_MS) return held;
-    const isLive = held !== undefined && (await consul.renewSession(held));
+    const current = this.#session;
+    if (current !== undefined && clock.nowMs() - this.#renewedAtMs < RENEW_EVERY_MS) return current;
+    const isLive = current !== undefined && (await consul.renewSession(current));
     const session = isLive
-      ? held
+      ? current
       : await consul.createSession({
           name: "ironmesh config server's board",
           ttlMs: SESSION_TTL_MS,
           behavior: "delete",
         });
-    if (!isLive) this.#told = undefined;
+    if (!isLive) this.#published = undefined;
     this.#session = session;
     this.#renewedAtMs = clock.nowMs();
     return session;

@@ -10,10 +10,10 @@ import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
 import { Refusal, type ServerClient } from "../client/server-client.ts";
 import { clean, shortDuration } from "../output/output.ts";
-import { callsOfWave, findRises } from "./verdict.ts";
+import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
-export interface TrialLimits {
+export interface CanaryLimits {
   readonly observeMs: number;
   readonly increasePercentMax: number;
   /** With fewer calls the wave is inconclusive, and reverts. */
@@ -33,16 +33,16 @@ const OBSERVE_POLL_MS = 5_000;
 const TRAFFIC_LAG_MS = 10_000;
 const SILENCE_MAX_MS = 15_000;
 /** A trial lasts this much longer than the observation, so that `keep` arrives in time. */
-const TRIAL_MARGIN_MS = 120_000;
+const CANARY_MARGIN_MS = 120_000;
 const LINES_MAX = 10;
 
-export class WaveTrial {
+export class CanaryWave {
   readonly #wave: readonly Candidate[];
   readonly #builds: ReadonlyMap<string, string>;
-  readonly #limits: TrialLimits;
+  readonly #limits: CanaryLimits;
   readonly #deps: CanaryDeps;
 
-  constructor(wave: readonly Candidate[], limits: TrialLimits, deps: CanaryDeps) {
+  constructor(wave: readonly Candidate[], limits: CanaryLimits, deps: CanaryDeps) {
     this.#wave = wave;
     this.#builds = new Map(wave.map(({ host, build }) => [host, build]));
     this.#limits = limits;
@@ -52,17 +52,21 @@ export class WaveTrial {
   /** Resolves when every host has pinned its new build. Throws a CommandFailure with the reasons otherwise. */
   async run(): Promise<void> {
     const before = await this.#traffic(TRAFFIC_WINDOW_SECONDS_MAX);
-    const trialSeconds = Math.ceil((this.#limits.observeMs + TRIAL_MARGIN_MS) / 1_000);
-    const tried = await this.#order((build) => ({ action: "try", build, trialSeconds }));
+    const canarySeconds = Math.ceil((this.#limits.observeMs + CANARY_MARGIN_MS) / 1_000);
+    const tried = await this.#order((build) => ({
+      action: "try",
+      build,
+      trialSeconds: canarySeconds,
+    }));
     let reasons = errorsOf(tried);
     if (reasons.length === 0) reasons = await this.#awaitStart();
     if (reasons.length === 0) reasons = await this.#observe(before);
-    if (reasons.length > 0) throw await this.#revert(reasons, trialSeconds);
+    if (reasons.length > 0) throw await this.#revert(reasons, canarySeconds);
     const unconfirmed = errorsOf(await this.#order((build) => ({ action: "keep", build })));
     if (unconfirmed.length === 0) return;
     throw new CommandFailure(
       listed("some hosts did not confirm the new build:", unconfirmed),
-      `they revert within ${shortDuration(TRIAL_MARGIN_MS)}; then run the command again`,
+      `they revert within ${shortDuration(CANARY_MARGIN_MS)}; then run the command again`,
     );
   }
 
@@ -86,13 +90,13 @@ export class WaveTrial {
     const { terminal } = this.#deps;
     const { observeMs, increasePercentMax, callsMin } = this.#limits;
     const startMs = terminal.nowMs();
-    const heardAtMs = new Map(this.#wave.map(({ host }) => [host, startMs]));
+    const reportedAtMs = new Map(this.#wave.map(({ host }) => [host, startMs]));
     let calls = 0;
-    for (let judgedMs = 0; judgedMs < observeMs; ) {
+    for (let evaluatedMs = 0; evaluatedMs < observeMs; ) {
       await terminal.sleep(OBSERVE_POLL_MS);
       const hosts = await this.#order(() => ({ action: "report" }));
-      const sick = hosts.flatMap((one) => this.#sickness(one, heardAtMs));
-      if (sick.length > 0) return sick;
+      const problems = hosts.flatMap((one) => this.#problemsOf(one, reportedAtMs));
+      if (problems.length > 0) return problems;
       // The window holds only traffic of the new build.
       const elapsedMs = terminal.nowMs() - startMs;
       const seconds = 5 * Math.floor((elapsedMs - TRAFFIC_LAG_MS) / 5_000);
@@ -101,10 +105,10 @@ export class WaveTrial {
         textOf,
       );
       if (typeof during === "string") return [`cannot read the traffic: ${during}`];
-      const rises = findRises({ wave: this.#wave, before, during, increasePercentMax });
+      const rises = findRegressions({ wave: this.#wave, before, during, increasePercentMax });
       if (rises.length > 0) return rises;
       calls = Math.max(calls, Math.round(callsOfWave(during)));
-      judgedMs = elapsedMs;
+      evaluatedMs = elapsedMs;
     }
     if (calls < callsMin)
       return [`inconclusive: the canaries carried ${calls} calls, and --min-calls is ${callsMin}`];
@@ -113,11 +117,11 @@ export class WaveTrial {
   }
 
   /** Also records in `heardAtMs` that the host has reported. */
-  #sickness(one: HostUpgrade, heardAtMs: Map<string, number>): readonly string[] {
+  #problemsOf(one: HostUpgrade, reportedAtMs: Map<string, number>): readonly string[] {
     const { host, report, error } = one;
     const nowMs = this.#deps.terminal.nowMs();
-    if (report !== undefined) heardAtMs.set(host, nowMs);
-    const silentMs = nowMs - (heardAtMs.get(host) ?? 0);
+    if (report !== undefined) reportedAtMs.set(host, nowMs);
+    const silentMs = nowMs - (reportedAtMs.get(host) ?? 0);
     if (report === undefined)
       return silentMs < SILENCE_MAX_MS
         ? []
@@ -127,7 +131,7 @@ export class WaveTrial {
     return report.trouble === undefined ? [] : [`${host}: ${report.trouble}`];
   }
 
-  async #revert(reasons: readonly string[], trialSeconds: number): Promise<CommandFailure> {
+  async #revert(reasons: readonly string[], canarySeconds: number): Promise<CommandFailure> {
     const { terminal } = this.#deps;
     terminal.out("  reverting");
     const untilMs = terminal.nowMs() + SWITCH_WITHIN_MS;
@@ -140,10 +144,10 @@ export class WaveTrial {
         (_, host) => ({ action: ordered.has(host) ? "revert" : "report" }),
         left,
       );
-      const onTrial = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
-      for (const { host, report } of onTrial)
+      const inCanary = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
+      for (const { host, report } of inCanary)
         if (report?.failure !== undefined) stuck.set(host, report.failure);
-      ordered = new Set(onTrial.map(({ host }) => host).filter((host) => !ordered.has(host)));
+      ordered = new Set(inCanary.map(({ host }) => host).filter((host) => !ordered.has(host)));
       left = hosts
         .filter((one) => !this.#hasReverted(one) && !stuck.has(one.host))
         .map(({ host }) => host);
@@ -161,7 +165,7 @@ export class WaveTrial {
     const outcome =
       left.length === 0
         ? "all hosts of this wave run their previous build"
-        : `${left.join(", ")} did not confirm the revert: each reverts by itself ${shortDuration(trialSeconds * 1_000)} after its start`;
+        : `${left.join(", ")} did not confirm the revert: each reverts by itself ${shortDuration(canarySeconds * 1_000)} after its start`;
     return new CommandFailure(listed("the upgrade stopped:", reasons), outcome);
   }
 
@@ -206,6 +210,6 @@ const errorsOf = (hosts: readonly HostUpgrade[]): readonly string[] =>
 
 function listed(title: string, lines: readonly string[]): string {
   const more = lines.length - LINES_MAX;
-  const shown = [...lines.slice(0, LINES_MAX), ...(more > 0 ? [`and ${more} more`] : [])];
-  return [title, ...shown.map((line) => `  ${clean(line)}`)].join("\n");
+  const visible = [...lines.slice(0, LINES_MAX), ...(more > 0 ? [`and ${more} more`] : [])];
+  return [title, ...visible.map((line) => `  ${clean(line)}`)].join("\n");
 }

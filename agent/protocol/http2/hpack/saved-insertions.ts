@@ -6,7 +6,7 @@ import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 export const ENTERED_MAX = 8;
 const BYTES_MAX = 384;
 
-export class KnownEntries implements PackedFields {
+export class SavedInsertions implements PackedFields {
   /** Of a block that enters nothing, as most: none. */
   bytes: Uint8Array = NO_BYTES;
   at: Int32Array = NO_OFFSETS;

@@ -1,18 +1,18 @@
 // readiness.ts and run-probe.ts, loaded when a workload of this host first has a probe.
-import type { Trouble } from "../../api/session/admin.ts";
+import type { AgentWarning } from "../../api/session/admin.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
 
-export interface ProbesDeps extends Pick<ReadinessDeps, "tell"> {
+export interface ProbesDeps extends Pick<ReadinessDeps, "report"> {
   readonly timers: Timers;
   readonly log: Log;
   hostAddresses(): readonly string[];
 }
 
-export class ProbesWhenDeclared {
+export class LazyProbes {
   readonly #mayExec: boolean;
   readonly #deps: ProbesDeps;
   #readiness: Promise<Readiness> | undefined;
@@ -26,18 +26,18 @@ export class ProbesWhenDeclared {
   }
 
   /** Apps that are not ready. */
-  get troubles(): readonly Trouble[] {
-    return this.#loaded?.troubles ?? [];
+  get warnings(): readonly AgentWarning[] {
+    return this.#loaded?.warnings ?? [];
   }
 
-  follow(snapshot: Snapshot): void {
+  update(snapshot: Snapshot): void {
     this.#isStopped = false;
     this.#address = snapshot.host.addresses[0];
     const hasProbes = snapshot.workloads.some(({ probe }) => probe !== undefined);
     if (this.#readiness === undefined && !hasProbes) return;
     this.#readiness ??= this.#load();
     void this.#readiness.then((readiness) => {
-      if (!this.#isStopped) readiness.follow(snapshot);
+      if (!this.#isStopped) readiness.update(snapshot);
     });
   }
 
@@ -48,14 +48,14 @@ export class ProbesWhenDeclared {
 
   async #load(): Promise<Readiness> {
     const { Readiness } = await import("./readiness.ts");
-    const { askApp } = await import("./run-probe.ts");
+    const { runProbe: askApp } = await import("./run-probe.ts");
     this.#loaded = new Readiness({
       ...this.#deps,
-      tell: (request) => {
+      report: (request) => {
         const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
-        return this.#deps.tell({ ...request, addresses });
+        return this.#deps.report({ ...request, addresses });
       },
-      ask: (probe, timeoutMs) =>
+      runProbe: (probe, timeoutMs) =>
         askApp(probe, timeoutMs, { address: this.#address, mayExec: this.#mayExec }),
     });
     return this.#loaded;

@@ -11,7 +11,7 @@ import {
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { CatalogService } from "../../agent/api/session/session.ts";
 import { isSameJson } from "../../agent/base/same-json.ts";
-import { type Labels, labelsHold } from "../../agent/policy/match/labels.ts";
+import { type Labels, labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { Publication, ScopedUnit } from "../model/units.ts";
 import {
   hostsIn,
@@ -20,17 +20,17 @@ import {
   labelOf,
   mentions,
   nameOf,
+  referencedNames,
   withDelegates,
-  wordsOf,
-} from "./rule-words.ts";
+} from "./rule-references.ts";
 
 /** Kinds that apply to the services they name. */
-export const ROUTING: ReadonlySet<string> = new Set([
+export const ROUTING_KINDS: ReadonlySet<string> = new Set([
   ...["VirtualService", "DestinationRule", "ServiceEntry", "Rollout", "BackendTLSPolicy"],
   ...["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"],
 ]);
 /** Kinds that apply to the Workloads they select. */
-export const GUARDING: ReadonlySet<string> = new Set([
+export const POLICY_KINDS: ReadonlySet<string> = new Set([
   ...["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"],
   ...["RateLimit", "ConcurrencyLimit", "ProxyConfig", "Telemetry"],
 ]);
@@ -72,7 +72,7 @@ export function sliceOf(input: SliceInput): Slice | undefined {
   const documents = changed.flatMap(({ resource }) => resource ?? []);
   if (changed.some(({ isSettings }) => isSettings) || documents.some(affectsAll)) return undefined;
   const workloads = documents.filter(({ kind }) => kind === "Workload");
-  const routing = after.resources.filter(({ kind }) => ROUTING.has(kind));
+  const routing = after.resources.filter(({ kind }) => ROUTING_KINDS.has(kind));
   // A namespace's private rules are compiled for the first time when it gets its first host.
   const entered = new Set(
     workloads.map(namespaceOf).filter((one) => after.runs(one) && !input.before.runs(one)),
@@ -80,7 +80,7 @@ export function sliceOf(input: SliceInput): Slice | undefined {
   const awakened = after.resources.filter((one) => entered.has(namespaceOf(one)));
   if (awakened.some(affectsAll)) return undefined;
   const seeds = [...documents, ...awakened];
-  const { labels, hosts, rules } = follow(input, seeds, routing);
+  const { labels, hosts, rules } = findAffected(input, seeds, routing);
   const mentioned = new Set([...labels, ...[...hosts].map(labelOf)]);
   // Each version has its own objects of the same resources.
   const byName = Map.groupBy([...seeds, ...rules], ({ metadata }) => metadata.name);
@@ -91,7 +91,9 @@ export function sliceOf(input: SliceInput): Slice | undefined {
     hasService: ({ host }) => hosts.has(host) || labels.has(labelOf(host)),
     sharedOf: (all) =>
       withDelegates(
-        all.filter((one) => !ROUTING.has(one.kind) || mentions(one, mentioned) || isAmong(one)),
+        all.filter(
+          (one) => !ROUTING_KINDS.has(one.kind) || mentions(one, mentioned) || isAmong(one),
+        ),
         all,
       ),
     documentsOf: (host, all) => {
@@ -101,7 +103,7 @@ export function sliceOf(input: SliceInput): Slice | undefined {
       const labelSets = [{}, ...local.map(labelsOf)];
       return all.filter(
         (one) =>
-          !GUARDING.has(one.kind) || labelSets.some((it) => selects(one, it)) || isAmong(one),
+          !POLICY_KINDS.has(one.kind) || labelSets.some((it) => selects(one, it)) || isAmong(one),
       );
     },
   };
@@ -110,10 +112,10 @@ export function sliceOf(input: SliceInput): Slice | undefined {
 function affectsAll(document: ResourceDocument): boolean {
   const kind = kindOf(document);
   if (kind === "Workload") return isGateway(document);
-  return ROUTING.has(kind) ? isWide(document) : !GUARDING.has(kind) && !MEMBERS.has(kind);
+  return ROUTING_KINDS.has(kind) ? isWide(document) : !POLICY_KINDS.has(kind) && !MEMBERS.has(kind);
 }
 
-interface Followed {
+interface Affected {
   /** The slice has all services with these first labels. */
   readonly labels: ReadonlySet<string>;
   /** Further services, without their namesakes in other namespaces. */
@@ -122,23 +124,24 @@ interface Followed {
   readonly rules: ReadonlySet<ResourceDocument>;
 }
 
-function follow(
+function findAffected(
   { changed, after, services }: SliceInput,
   seeds: readonly ResourceDocument[],
   routing: readonly ResourceDocument[],
-): Followed {
+): Affected {
   const known = new Set(services.map(({ host }) => labelOf(host)));
   const named = new Set(after.resources.filter(({ kind }) => NAMED.has(kind)).map(nameOf));
-  const allWords = (some: readonly ResourceDocument[]) => some.flatMap((one) => [...wordsOf(one)]);
+  const allNames = (some: readonly ResourceDocument[]) =>
+    some.flatMap((one) => [...referencedNames(one)]);
   const hosts = new Set(changed.flatMap(({ service }) => service ?? []));
   // A service's name and ports can concern its namesakes. Its endpoints cannot.
   const renamed = changed.flatMap((one) => (one.isEndpoints ? [] : (one.service ?? [])));
-  const seedRules = seeds.filter(({ kind }) => ROUTING.has(kind) || GUARDING.has(kind));
+  const seedRules = seeds.filter(({ kind }) => ROUTING_KINDS.has(kind) || POLICY_KINDS.has(kind));
   const sought = [
     ...seedRules.map(nameOf),
     // Two rules can contend for a host that is no service, such as a gateway's.
     ...seedRules.flatMap(hostsIn).map(labelOf),
-    ...allWords(seedRules).filter((word) => known.has(word) || named.has(word)),
+    ...allNames(seedRules).filter((name) => known.has(name) || named.has(name)),
   ];
   const names = new Set([...[...hosts].map(labelOf), ...sought]);
   const direct = routing.filter((one) => isWide(one) || mentions(one, names));
@@ -146,7 +149,7 @@ function follow(
   const delegates = new Set(direct.filter(isDelegate).map(nameOf));
   const parents = routing.filter((one) => isParent(one) && mentions(one, delegates));
   const rules = withDelegates([...direct, ...parents], routing);
-  const reached = [...sought, ...allWords(rules)].filter((word) => known.has(word));
+  const reached = [...sought, ...allNames(rules)].filter((name) => known.has(name));
   // Some warnings are about a namespace. An unchanged service of it shows that they are not new.
   const spaces = new Set(
     services.filter(({ host }) => hosts.has(host)).map((one) => one.namespace),
@@ -180,11 +183,11 @@ function hostsOf(
   const moved = [...new Set(named)].filter(
     (host) => !isSameJson(withoutHosts(before, host), withoutHosts(after, host)),
   );
-  const guards = documents.filter(({ kind }) => GUARDING.has(kind));
+  const policies = documents.filter(({ kind }) => POLICY_KINDS.has(kind));
   const spaces = new Set([
-    ...[...rules].flatMap((one) => [namespaceOf(one), ...wordsOf(one)]),
+    ...[...rules].flatMap((one) => [namespaceOf(one), ...referencedNames(one)]),
     // A policy that selects no Workload is still compiled on the hosts of its namespace.
-    ...guards.map(namespaceOf),
+    ...policies.map(namespaceOf),
   ]);
   const hasSelectors = [...rules].some(({ spec }) =>
     Object.hasOwn(spec as object, "workloadSelector"),
@@ -192,13 +195,13 @@ function hostsOf(
   const roleOf = (workload: ResourceDocument): string => {
     const isSeen = spaces.has(namespaceOf(workload));
     if (isGateway(workload) || (isSeen && hasSelectors)) return titleOf(workload);
-    if (guards.some((one) => appliesTo(one, workload))) return titleOf(workload);
+    if (policies.some((one) => appliesTo(one, workload))) return titleOf(workload);
     return isSeen ? namespaceOf(workload) : "";
   };
-  const crowded = moved.filter((host) => isCrowded(after.workloadsOn(host)));
+  const suspect = moved.filter((host) => isLikelyRejected(after.workloadsOn(host)));
   const all = [
-    ...distinct(crowded, titleOf),
-    ...crowded.filter((host) => sample.includes(host)),
+    ...distinct(suspect, titleOf),
+    ...suspect.filter((host) => sample.includes(host)),
     ...distinct(moved, titleOf),
     ...distinct(sample, roleOf),
   ];
@@ -210,7 +213,7 @@ const withoutHosts = (publication: Publication, host: string) =>
   publication.workloadsOn(host).map((one) => [one.metadata, { ...readWorkload(one), hosts: [] }]);
 
 /** The compiler is likely to refuse these, so such a host is tried even if many others come first. */
-const isCrowded = (workloads: readonly ResourceDocument[]): boolean =>
+const isLikelyRejected = (workloads: readonly ResourceDocument[]): boolean =>
   workloads.length > WORKLOADS_PER_HOST_MAX ||
   new Set(workloads.map((one) => canonicalJson(readWorkload(one).process))).size < workloads.length;
 
@@ -219,7 +222,7 @@ export const isGateway = (workload: ResourceDocument): boolean =>
 
 function selects({ spec }: ResourceDocument, labels: Labels): boolean {
   const { selector } = spec as { readonly selector?: { readonly matchLabels?: Labels } };
-  return labelsHold(selector?.matchLabels ?? {}, labels);
+  return labelsMatch(selector?.matchLabels ?? {}, labels);
 }
 
 const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolean =>

@@ -3,24 +3,24 @@
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { NameWatch } from "../proxy/dns/refresher.ts";
+import type { DnsRefresher } from "../proxy/dns/refresher.ts";
 import type { LookupsDeps } from "./lookups.ts";
 
-export class LookupsWhenUsed {
-  readonly #load: () => Promise<NameWatch>;
+export class LazyLookups {
+  readonly #load: () => Promise<DnsRefresher>;
   readonly #bug: (error: unknown) => void;
-  #watch: Promise<NameWatch> | undefined;
+  #watch: Promise<DnsRefresher> | undefined;
 
   constructor(loop: Loop, network: Network, config: ThreadConfig, deps: LookupsDeps) {
     this.#bug = deps.bug;
-    const load = async (): Promise<NameWatch> => {
+    const load = async (): Promise<DnsRefresher> => {
       const { startLookups } = await import("./lookups.ts");
       return startLookups(loop, network, config, deps);
     };
     this.#load = () => loop.waitFor(load());
   }
 
-  follow(names: readonly string[], dropped: readonly string[]): void {
+  update(names: readonly string[], dropped: readonly string[]): void {
     if (this.#watch === undefined && names.length === 0) return;
     this.#watch ??= this.#load();
     this.#watch

@@ -8,7 +8,7 @@ const LOOPBACK = "127.0.0.1";
 const ADDRESSES_MAX = 8;
 
 /** For each port of the step, the addresses at which its app may listen, the most likely one first. */
-export function placesOf(
+export function appAddressesOf(
   { address, ports, content }: Pick<PendingStep, "address" | "ports" | "content">,
   host: Omit<HostSockets, "before">,
 ): ReadonlyMap<number, readonly string[]> {

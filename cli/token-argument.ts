@@ -3,7 +3,7 @@
 import { readFileSync, readlinkSync } from "node:fs";
 
 /** What standard input is called after a token was taken out of the arguments. */
-export const TAKEN_OUT = "ironmesh-token-from-arguments";
+export const TOKEN_MEMFD_NAME = "ironmesh-token-from-arguments";
 
 const ANCESTORS_MAX = 32;
 
@@ -12,21 +12,21 @@ const TOKEN = /^(|--[a-z-]+=)\s*(im1\.[A-Za-z0-9_-]{16}\S*)\s*$/;
 
 /** The same words with `-` (standard input) in place of a join token. Undefined: they hold none. */
 export function withoutToken(
-  words: readonly string[],
-): { readonly words: readonly string[]; readonly token: string } | undefined {
-  const token = words.map((word) => TOKEN.exec(word)?.[2]).find((found) => found !== undefined);
+  args: readonly string[],
+): { readonly args: readonly string[]; readonly token: string } | undefined {
+  const token = args.map((arg) => TOKEN.exec(arg)?.[2]).find((found) => found !== undefined);
   if (token === undefined) return undefined;
-  return { token, words: words.map((word) => word.replace(TOKEN, "$1-")) };
+  return { token, args: args.map((arg) => arg.replace(TOKEN, "$1-")) };
 }
 
 /** What to tell whoever gave the token as an argument; undefined: it was not one. */
-export function warningFor(command: string, word: string | undefined, token: string) {
-  const isShownHere = word !== undefined && word !== "-";
-  if (!isShownHere && !wasTakenOut()) return undefined;
-  const showing = ancestorsThatShow(token);
+export function warningFor(command: string, arg: string | undefined, token: string) {
+  const isInOwnArgs = arg !== undefined && arg !== "-";
+  if (!isInOwnArgs && !wasTokenRemoved()) return undefined;
+  const exposing = ancestorsExposing(token);
   const still = [
-    ...(isShownHere ? ["this process"] : []),
-    ...showing.map(({ pid, name }) => `${name} (pid ${pid})`),
+    ...(isInOwnArgs ? ["this process"] : []),
+    ...exposing.map(({ pid, name }) => `${name} (pid ${pid})`),
   ];
   return [
     "warning: the join token was among the arguments, which every user of this host can read",
@@ -37,16 +37,16 @@ export function warningFor(command: string, word: string | undefined, token: str
   ].join("\n");
 }
 
-function wasTakenOut(): boolean {
+function wasTokenRemoved(): boolean {
   try {
-    return readlinkSync("/proc/self/fd/0").startsWith(`/memfd:${TAKEN_OUT}`);
+    return readlinkSync("/proc/self/fd/0").startsWith(`/memfd:${TOKEN_MEMFD_NAME}`);
   } catch {
     return false; // standard input is closed, or /proc is not mounted
   }
 }
 
 /** `sudo` and `sh -c` keep their own copy of the words for as long as they wait for us. */
-function ancestorsThatShow(token: string): { readonly pid: number; readonly name: string }[] {
+function ancestorsExposing(token: string): { readonly pid: number; readonly name: string }[] {
   const found: { readonly pid: number; readonly name: string }[] = [];
   try {
     let pid = process.ppid;

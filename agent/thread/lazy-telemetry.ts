@@ -3,16 +3,16 @@ import type { ToThread } from "../control/supervisor/thread-messages.ts";
 import type { OpenLogExport } from "../observe/logs/access-outputs.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { Plane } from "../proxy/context/proxy-context.ts";
+import type { ProxyContext } from "../proxy/context/proxy-context.ts";
 import type { OtlpExporter } from "../proxy/telemetry/otlp-exporter.ts";
 
-export class TelemetryWhenDeclared {
+export class LazyTelemetry {
   readonly #loop: Loop;
-  readonly #plane: Plane;
+  readonly #plane: ProxyContext;
   #exporter: OtlpExporter | undefined;
   #tracing: Promise<void> | undefined;
 
-  constructor(loop: Loop, plane: Plane) {
+  constructor(loop: Loop, plane: ProxyContext) {
     this.#loop = loop;
     this.#plane = plane;
   }
@@ -32,7 +32,7 @@ export class TelemetryWhenDeclared {
   }
 
   /** Requests are not traced during the few milliseconds that the first load takes. */
-  follow({ host, workloads }: Snapshot): void {
+  update({ host, workloads }: Snapshot): void {
     if ([host, ...workloads].some(({ telemetry }) => telemetry?.tracing !== undefined))
       this.#tracing ??= this.#startTracer().catch(this.#plane.deps.bug);
   }
@@ -40,12 +40,12 @@ export class TelemetryWhenDeclared {
   async #startTracer(): Promise<void> {
     const { Tracer } = await this.#loop.waitFor(import("../proxy/telemetry/tracer.ts"));
     const { SystemRandom } = await this.#loop.waitFor(import("../os/sys/system-random.ts"));
-    const { OutsideTraces } = await this.#loop.waitFor(
-      import("../proxy/telemetry/outside-traces.ts"),
+    const { ExternalTraceLimiter: OutsideTraces } = await this.#loop.waitFor(
+      import("../proxy/telemetry/external-traces.ts"),
     );
     this.#plane.context.traceGate = new OutsideTraces(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({
-      plane: this.#plane,
+      proxy: this.#plane,
       exporter: await this.exporter(),
       random: new SystemRandom(),
       preciseWallMs: () => this.#loop.preciseWallMs(),

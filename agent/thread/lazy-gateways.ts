@@ -1,8 +1,8 @@
-import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../os/process/sd-notify.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { GatewaysDeps, ThreadGateways } from "./gateways.ts";
 
-export class GatewaysWhenDeclared {
+export class LazyGateways {
   readonly #deps: GatewaysDeps;
   #loading: Promise<void> | undefined;
   #loaded: ThreadGateways | undefined;
@@ -13,16 +13,16 @@ export class GatewaysWhenDeclared {
   }
 
   /** `isFollowed` is called in the order of the snapshots, when the agent listens on this one's ports, or cannot. */
-  follow({ gateways = [], workloads }: Snapshot, isFollowed: () => void): void {
-    const follow = (): void => {
-      if (!this.#isClosed) this.#loaded?.follow(gateways);
+  update({ gateways = [], workloads }: Snapshot, onApplied: () => void): void {
+    const update = (): void => {
+      if (!this.#isClosed) this.#loaded?.update(gateways);
       this.#deps.store.retireRest("gateways");
-      isFollowed();
+      onApplied();
     };
     const endsTls = workloads.some(({ ports }) => ports.some((port) => port.endsTls !== undefined));
     if (gateways.length > 0 || endsTls) this.#loading ??= this.#deps.loop.waitFor(this.#load());
-    if (this.#loading === undefined || this.#loaded !== undefined) follow();
-    else this.#loading = this.#loading.then(follow).catch(this.#deps.fail);
+    if (this.#loading === undefined || this.#loaded !== undefined) update();
+    else this.#loading = this.#loading.then(update).catch(this.#deps.fail);
   }
 
   async #load(): Promise<void> {
@@ -30,12 +30,12 @@ export class GatewaysWhenDeclared {
     this.#loaded = new ThreadGateways(this.#deps);
   }
 
-  sockets(): readonly KeptDescriptor[] {
+  sockets(): readonly NamedDescriptor[] {
     return this.#loaded?.sockets ?? [];
   }
-  giveAway(): void {
+  handOver(): void {
     this.#isClosed = true;
-    this.#loaded?.end("giveAway");
+    this.#loaded?.end("handOver");
   }
   close(): void {
     this.#isClosed = true;

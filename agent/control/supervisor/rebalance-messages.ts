@@ -1,10 +1,10 @@
 // What the main thread and a data thread say to each other when threads come and go under load (autoscaler.ts, agent/thread/rebalance.ts).
-import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 
 /** A thread as others reach it: its epoll keeps what is on its way to it (Loop.holdFor). */
-export interface ThreadPlace {
+export interface ThreadTarget {
   /** Of each thread there ever was another. */
-  readonly life: number;
+  readonly serial: number;
   readonly epoll: number;
 }
 
@@ -15,30 +15,30 @@ export interface MovedConnection {
   readonly workload: string;
 }
 
-export type SharingToThread =
+export type RebalanceToThread =
   /** Answered by `gave_listeners`. A set is named by the thread that would open it. */
-  | { readonly type: "give_listeners"; readonly set: number; readonly to: ThreadPlace }
+  | { readonly type: "give_listeners"; readonly set: number; readonly to: ThreadTarget }
   /** What is not among the sockets is opened. */
   | {
       readonly type: "take_listeners";
       readonly set: number;
-      readonly sockets: readonly KeptDescriptor[];
+      readonly sockets: readonly NamedDescriptor[];
     }
   /** That part of the connections is for these threads. */
-  | { readonly type: "share"; readonly part: number; readonly to: readonly ThreadPlace[] }
+  | { readonly type: "share"; readonly part: number; readonly to: readonly ThreadTarget[] }
   | { readonly type: "take_connections"; readonly connections: readonly MovedConnection[] }
   /** All is for that thread. Answered by `drained` once nothing is left, unless `stay` comes first. */
-  | { readonly type: "leave"; readonly to: ThreadPlace }
+  | { readonly type: "leave"; readonly to: ThreadTarget }
   /** Answered by `stays`, or `drained` is on its way. */
   | { readonly type: "stay" };
 
-export type SharingFromThread =
+export type RebalanceFromThread =
   | { readonly type: "stays" }
   /** Undefined: it keeps them, since they cannot be given. */
   | {
       readonly type: "gave_listeners";
       readonly set: number;
-      readonly sockets: readonly KeptDescriptor[] | undefined;
+      readonly sockets: readonly NamedDescriptor[] | undefined;
     }
   | {
       readonly type: "gave_connections";

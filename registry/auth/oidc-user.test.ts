@@ -1,32 +1,32 @@
 // Claims in the shapes that providers document.
 import { expect, test } from "bun:test";
-import { boundRoles, personOf } from "./person.ts";
+import { boundRoles, userFromClaims } from "./oidc-user.ts";
 
 test("an address counts only if the provider says that it verified it", () => {
   const email = "Ann@Example.com";
-  expect(personOf({ sub: "1", email, email_verified: true }, "groups")).toEqual({
+  expect(userFromClaims({ sub: "1", email, email_verified: true }, "groups")).toEqual({
     name: "oidc:ann@example.com",
     subjects: ["sub:1", "email:ann@example.com"],
   });
   for (const email_verified of [false, undefined, "false", 1]) {
-    const person = personOf({ sub: "2", email, email_verified }, "groups");
+    const person = userFromClaims({ sub: "2", email, email_verified }, "groups");
     expect(person.subjects).toEqual(["sub:2"]);
     expect(person.name).toMatch(/^oidc:Ann@Example\.com~[0-9a-f]{12}$/);
   }
   const kelvin = { sub: "3", email: "\u212aim@example.com", email_verified: true };
-  expect(personOf(kelvin, "groups").subjects).toEqual(["sub:3"]);
+  expect(userFromClaims(kelvin, "groups").subjects).toEqual(["sub:3"]);
 });
 
 test("two people with one user name have different names, and no name holds control characters", () => {
   const nameOf = (sub: string, preferred_username: string) =>
-    personOf({ sub, preferred_username }, "groups").name;
+    userFromClaims({ sub, preferred_username }, "groups").name;
   expect(nameOf("1", "admin")).not.toBe(nameOf("2", "admin"));
   expect(nameOf("a|b", "\u001b[2J\n=cmd()")).toMatch(/^oidc:user~[0-9a-f]{12}$/);
 });
 
 test("groups are a list or one text, in a claim with a plain name, a URL or a path", () => {
   const groupsOf = (claims: object, name: string) =>
-    personOf({ sub: "1", ...claims }, name).subjects.slice(1);
+    userFromClaims({ sub: "1", ...claims }, name).subjects.slice(1);
   expect(groupsOf({ groups: ["/a/b", 7, "", null] }, "groups")).toEqual(["group:/a/b"]);
   expect(groupsOf({ hd: "example.com" }, "hd")).toEqual(["group:example.com"]);
   expect(groupsOf({ "https://a.example/g": ["x"] }, "https://a.example/g")).toEqual(["group:x"]);
@@ -35,7 +35,7 @@ test("groups are a list or one text, in a claim with a plain name, a URL or a pa
 });
 
 test("bindings match exactly and by type, and their roles add up", () => {
-  const person = personOf({ sub: "platform", groups: ["team-ab", "b", "c"] }, "groups");
+  const person = userFromClaims({ sub: "platform", groups: ["team-ab", "b", "c"] }, "groups");
   const rolesBy = (...bindings: [string, "admin" | `write:${string}`][]) =>
     boundRoles(
       person,

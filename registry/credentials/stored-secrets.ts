@@ -2,7 +2,7 @@
 import { createHash, X509Certificate } from "node:crypto";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import type { CredentialView } from "../../agent/api/session/credentials.ts";
-import { ENDS_SOON_MS } from "../../agent/api/session/credentials.ts";
+import { EXPIRES_SOON_MS } from "../../agent/api/session/credentials.ts";
 import type { Vault } from "../ca/vault.ts";
 import { credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "../store/store.ts";
@@ -10,7 +10,7 @@ import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue, type Order } from "./renewal.ts";
 
 /** A certificate. */
-export interface Kept extends Pick<CredentialView, "certificate"> {
+export interface StoredCredential extends Pick<CredentialView, "certificate"> {
   readonly pair?: string;
   readonly authorities?: string;
   readonly atMs: number;
@@ -24,27 +24,27 @@ export interface Account {
 export const accountOf = ({ directory }: AcmeServer): string =>
   `account/${createHash("sha256").update(directory).digest("hex").slice(0, 32)}`;
 
-interface FirstAuthority {
+interface CaExpiry {
   readonly subject: string;
   readonly notAfterMs: number;
 }
 
-export class SecretBook {
+export class SecretCodec {
   readonly #vault: Vault;
   /** By the start of the sealed text, which is a random nonce. */
-  #authorities = new Map<string, FirstAuthority | undefined>();
+  #caExpiries = new Map<string, CaExpiry | undefined>();
 
   constructor(vault: Vault) {
     this.#vault = vault;
   }
 
-  seal(name: string, value: Kept | Order | Account | string): SealedSecret {
+  seal(name: string, value: StoredCredential | Order | Account | string): SealedSecret {
     const text = typeof value === "string" ? value : JSON.stringify(value);
     return { name, sealed: this.#vault.seal(name, text) };
   }
 
   /** Undefined: it is not there, or cannot be opened. Its name says what it is. */
-  read<T extends Kept | Order | Account>(
+  read<T extends StoredCredential | Order | Account>(
     secrets: readonly SealedSecret[],
     name: string,
   ): T | undefined {
@@ -64,14 +64,14 @@ export class SecretBook {
     );
     const needs = names.length === 0 ? [] : [...credentialsByHost(state)];
     return [...new Set(names)].sort().flatMap((name) => {
-      const kept = this.read<Kept>(secrets, secretOf(name));
+      const stored = this.read<StoredCredential>(secrets, secretOf(name));
       const order = this.read<Order>(secrets, orderOf(name));
-      const last = kept ?? order;
+      const last = stored ?? order;
       if (last === undefined) return [];
       return {
         name,
-        certificate: kept?.certificate,
-        hasAuthorities: kept?.authorities !== undefined,
+        certificate: stored?.certificate,
+        hasAuthorities: stored?.authorities !== undefined,
         changedAtMs: last.atMs,
         changedBy: last.who,
         ...(order === undefined
@@ -79,7 +79,9 @@ export class SecretBook {
           : {
               order: {
                 ...viewOf(order),
-                ...(hostsDue(name, order, kept?.certificate, state, nowMs) ? { isDue: true } : {}),
+                ...(hostsDue(name, order, stored?.certificate, state, nowMs)
+                  ? { isDue: true }
+                  : {}),
               },
             }),
         hosts: needs.flatMap(([host, needed]) => (needed.has(name) ? host : [])).sort(),
@@ -88,24 +90,22 @@ export class SecretBook {
   }
 
   /** By the credential's name: the first to expire among the issuers in its chain and its authorities. Each credential is parsed once. */
-  firstAuthorities(
-    secrets: readonly SealedSecret[],
-  ): ReadonlyMap<string, FirstAuthority | undefined> {
-    const [known, found] = [this.#authorities, new Map<string, FirstAuthority | undefined>()];
-    this.#authorities = new Map();
+  earliestCaExpiries(secrets: readonly SealedSecret[]): ReadonlyMap<string, CaExpiry | undefined> {
+    const [known, found] = [this.#caExpiries, new Map<string, CaExpiry | undefined>()];
+    this.#caExpiries = new Map();
     for (const secret of secrets.filter(({ name }) => name.startsWith(secretOf("")))) {
       const key = secret.sealed.slice(0, 16);
       const first = known.has(key)
         ? known.get(key)
-        : firstAuthority(this.read<Kept>([secret], secret.name));
-      this.#authorities.set(key, first);
+        : earliestCaExpiry(this.read<StoredCredential>([secret], secret.name));
+      this.#caExpiries.set(key, first);
       found.set(secret.name.slice(secretOf("").length), first);
     }
     return found;
   }
 
   /** Only those that some host needs: others harm nobody by ending. */
-  endingSoon(
+  expiringSoon(
     state: Pick<MeshState, "resources" | "hosts" | "secrets">,
     nowMs: number,
   ): Pick<MeshStatus, "credentialsEnding"> {
@@ -115,16 +115,16 @@ export class SecretBook {
           ? []
           : { name, notAfterMs: certificate.notAfterMs, problem: order?.problem },
       )
-      .filter(({ notAfterMs }) => notAfterMs < nowMs + ENDS_SOON_MS)
+      .filter(({ notAfterMs }) => notAfterMs < nowMs + EXPIRES_SOON_MS)
       .sort((a, b) => a.notAfterMs - b.notAfterMs);
     return ending.length === 0 ? {} : { credentialsEnding: ending };
   }
 }
 
-function firstAuthority({
+function earliestCaExpiry({
   pair = "",
   authorities = "",
-}: Partial<Kept> = {}): FirstAuthority | undefined {
+}: Partial<StoredCredential> = {}): CaExpiry | undefined {
   const pemsIn = (text: string) =>
     text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   return [...pemsIn(pair).slice(1), ...pemsIn(authorities)]

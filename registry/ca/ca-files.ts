@@ -10,11 +10,11 @@ import {
   writeSync,
 } from "node:fs";
 import { dirname, join } from "node:path";
-import type { Authority } from "../../agent/pki/x509.ts";
+import type { CaKeyPair } from "../../agent/pki/x509.ts";
 
-export type AuthorityName = "root" | "intermediate";
+export type CaName = "root" | "intermediate";
 
-export class AuthorityFiles {
+export class CaFiles {
   readonly #directory: string;
 
   constructor(stateDir: string) {
@@ -23,7 +23,7 @@ export class AuthorityFiles {
   }
 
   /** Certificate and key are one file, so that they are never of different pairs. */
-  read(name: AuthorityName): Authority | undefined {
+  read(name: CaName): CaKeyPair | undefined {
     const path = this.#path(name);
     if (!existsSync(path)) return undefined;
     const [, certificatePem, keyPem] =
@@ -36,8 +36,8 @@ export class AuthorityFiles {
     return { certificatePem, keyPem };
   }
 
-  write(name: AuthorityName, authority: Authority): void {
-    writePrivateFile(this.#path(name), authority.certificatePem + authority.keyPem);
+  write(name: CaName, ca: CaKeyPair): void {
+    writePrivateFile(this.#path(name), ca.certificatePem + ca.keyPem);
   }
 
   readTrustDomain(): string | undefined {
@@ -49,7 +49,7 @@ export class AuthorityFiles {
     writePrivateFile(join(this.#directory, "trust-domain"), `${trustDomain}\n`);
   }
 
-  #path(name: AuthorityName): string {
+  #path(name: CaName): string {
     return join(this.#directory, `${name}.pem`);
   }
 }

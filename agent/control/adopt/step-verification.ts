@@ -4,24 +4,24 @@ import { undoAfterMs } from "../../api/session/adoption.ts";
 import { uidOf } from "../../os/host/host-facts.ts";
 import { listListening } from "../../os/host/listening.ts";
 import { hostRunner } from "../../os/process/exec.ts";
-import { changeAlone } from "../../redirect/lock.ts";
-import { holderPlaceOf } from "../../redirect/redirect-input.ts";
+import { withRedirectLock } from "../../redirect/lock.ts";
+import { guardOwnerConfigOf } from "../../redirect/redirect-input.ts";
 import { arm } from "../../redirect/undo-arming.ts";
 import {
   isPending,
   leftMs,
-  move,
   readRecords,
   reread,
   ruleOptionsOf,
+  transition,
   type UndoRecord,
 } from "../../redirect/undo-records.ts";
-import { placesOf } from "./app-places.ts";
+import { appAddressesOf } from "./app-addresses.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
 import { StepTraffic } from "./step-traffic.ts";
 
-const SWITCH_LOOK_MS = 200;
+const UNDO_RECORD_POLL_MS = 200;
 const UNVERIFIED =
   "no probe got an answer before the step, so only `meshctl adopt --confirm` keeps it";
 
@@ -39,7 +39,7 @@ const failIfAny = (notes: readonly string[]): void => {
   if (notes.length > 0) throw new StepFailed(notes);
 };
 
-export class HostTrial {
+export class StepVerification {
   readonly #run: StepRun;
   readonly #deps: StepDeps;
   #record: UndoRecord | undefined;
@@ -57,41 +57,41 @@ export class HostTrial {
     const { log, client } = this.#deps;
     const { id } = this.#run.step;
     try {
-      const notes = await this.#try();
-      await this.#keep();
+      const notes = await this.#verify();
+      await this.#commit();
       log.info("kept a step of `meshctl adopt`", { id });
-      await this.#run.tell("kept", notes);
+      await this.#run.sendReport("kept", notes);
     } catch (cause) {
       if (this.state === "kept") return; // the server's next version decides
       const notes = cause instanceof StepFailed ? cause.notes : [String(cause)];
       const reasons = cause instanceof StepOver ? ["the server has ended the step"] : notes;
       // The report does not wait for the undo, nor the undo for a server that may be unreachable.
-      const told = report(client, { id, event: "failed", notes: reasons });
+      const reported = report(client, { id, event: "failed", notes: reasons });
       await this.#undo().catch((error: unknown) =>
         log.error("failed to undo a step; its watchdog will", { id, cause: String(error) }),
       );
       log.warn("undid a step of `meshctl adopt`", { id, reasons });
-      await told;
+      await reported;
     }
   }
 
   /** Resolves to the results of the probes if the step may be kept. */
-  async #try(): Promise<readonly string[]> {
+  async #verify(): Promise<readonly string[]> {
     const { redirect } = this.#deps;
     const run = this.#run;
     if (redirect?.status.isApplied !== true)
       throw new StepFailed(["the host has no redirect rules: see `meshctl status --agent` there"]);
     const [probes, hostState] = await Promise.all([
-      Comparison.begin(await this.#probes()),
-      Comparison.begin([
+      Comparison.record(await this.#probes()),
+      Comparison.record([
         ...run.step.routes.map((address) => routeCheck(address, hostRunner())),
         redirectCheck(redirect),
       ]),
     ]);
-    while (!(await run.tell("ready")).mayProceed) await run.pause(SWITCH_LOOK_MS * 2);
+    while (!(await run.sendReport("ready")).mayProceed) await run.pause(UNDO_RECORD_POLL_MS * 2);
     const traffic = new StepTraffic(run.step, this.#deps.series);
     await this.#arm(redirect);
-    return await Promise.race([this.#watchSwitch(), this.#watch(probes, hostState, traffic)]);
+    return await Promise.race([this.#watchUndoRecord(), this.#watch(probes, hostState, traffic)]);
   }
 
   /** Also tells the other hosts where to probe. */
@@ -102,10 +102,10 @@ export class HostTrial {
     // Without the list the redirect cannot tell programs apart either.
     const sockets = listed.ok ? listed.value : [];
     const addresses = this.#deps.hostAddresses();
-    const found = placesOf(step, { sockets, addresses, owners: { uidOf } });
+    const found = appAddressesOf(step, { sockets, addresses, owners: { uidOf } });
     const ports = step.ports.map((one) => ({ ...one, address: found.get(one.port)?.[0] }));
-    const places = ports.map(({ port, address }) => ({ port, address }));
-    await this.#run.tell("ready", [], places);
+    const appAddresses = ports.map(({ port, address }) => ({ port, address }));
+    await this.#run.sendReport("ready", [], appAddresses);
     const apps = ports.map((one) => appCheck(one, found.get(one.port) ?? []));
     return [...apps, ...callerChecks({ ...step, ports }, this.#deps)];
   }
@@ -113,13 +113,13 @@ export class HostTrial {
   async #arm({ settings, status }: RedirectView): Promise<void> {
     const { stateDir } = this.#deps;
     this.#problemBefore = status.problem;
-    await this.#deps.keep(); // the undo returns to the version on disk
+    await this.#deps.persist(); // the undo returns to the version on disk
     // An earlier agent's step: this process has applied the rules of the version on disk since.
     for (const old of readRecords(stateDir))
-      if (old.kind === "step" && isPending(old)) move(old, "undone");
+      if (old.kind === "step" && isPending(old)) transition(old, "undone");
     const order = { back: ruleOptionsOf(settings), pid: process.pid };
     const withinMs = undoAfterMs(this.#run.step);
-    const armed = await changeAlone(holderPlaceOf(settings), () =>
+    const armed = await withRedirectLock(guardOwnerConfigOf(settings), () =>
       arm({ stateDir, uid: settings.agentUid, kind: "step", order, withinMs }, hostRunner()),
     );
     if (!armed.ok) throw new StepFailed([armed.error]);
@@ -128,14 +128,14 @@ export class HostTrial {
   }
 
   /** Resolves when root has confirmed the step on this host, and rejects when the switch has fired. */
-  async #watchSwitch(): Promise<readonly string[]> {
+  async #watchUndoRecord(): Promise<readonly string[]> {
     while (this.state === "armed") {
       const record = this.#record && reread(this.#deps.stateDir, this.#record);
       if (record?.state === "kept") return ["confirmed by `meshctl redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
       if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
-      await this.#run.pause(SWITCH_LOOK_MS);
+      await this.#run.pause(UNDO_RECORD_POLL_MS);
     }
     return [];
   }
@@ -147,15 +147,15 @@ export class HostTrial {
   ): Promise<readonly string[]> {
     const run = this.#run;
     const { clock } = this.#deps;
-    await run.tell("armed");
+    await run.sendReport("armed");
     await run.until(() => run.step.phase !== "preparing");
     const isUnverified = run.step.ports.length > 0 && probes.isEmpty;
-    await run.tell("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
+    await run.sendReport("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
     const check = async (comparisons: readonly Comparison[]): Promise<void> => {
       const found = await Promise.all(comparisons.map((one) => one.differences(run.pause)));
-      const troubles = traffic.troubles();
+      const regressions = traffic.regressions();
       if (!run.step.isConfirmed)
-        failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : troubles)]);
+        failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : regressions)]);
     };
     const untilMs = clock.nowMs() + run.step.watchMs;
     // Apps are probed twice only, because some count connections that do not log in.
@@ -165,8 +165,8 @@ export class HostTrial {
       await check(clock.nowMs() < untilMs ? [hostState] : [probes, hostState]);
     }
     while (this.state === "armed") {
-      const mayAsk = run.step.isConfirmed || !isUnverified;
-      if (mayAsk && (await run.tell("passed")).mayProceed) break;
+      const mayReportPassed = run.step.isConfirmed || !isUnverified;
+      if (mayReportPassed && (await run.sendReport("passed")).mayProceed) break;
       await run.pause();
       await check([hostState]);
     }
@@ -174,13 +174,13 @@ export class HostTrial {
     return [...probes.notes, `${traffic.calls} calls passed through the agent, probes included`];
   }
 
-  async #keep(): Promise<void> {
+  async #commit(): Promise<void> {
     const record = this.#record && reread(this.#deps.stateDir, this.#record);
     const isInTime = record?.state === "armed" && leftMs(record) > 0;
-    const kept = isInTime ? move(record, "kept") : record;
+    const kept = isInTime ? transition(record, "kept") : record;
     if (kept?.state !== "kept") throw new StepFailed(["the step was not confirmed in time"]);
     this.state = "kept";
-    await this.#deps.keep();
+    await this.#deps.persist();
   }
 
   async #undo(): Promise<void> {
@@ -190,16 +190,16 @@ export class HostTrial {
     const record = this.#record && reread(this.#deps.stateDir, this.#record);
     // If the agent could not restore the rules, the watchdog tries until it succeeds.
     const isRestored = isBack && this.#deps.redirect?.status.problem === this.#problemBefore;
-    if (record?.state === "armed") move(record, isRestored ? "undone" : "undoing");
+    if (record?.state === "armed") transition(record, isRestored ? "undone" : "undoing");
   }
 }
 
 /** A new problem means that the step's rules are not as the step describes them. */
 function redirectCheck(redirect: RedirectView): Check {
-  const ask = (): Promise<string> => {
+  const check = (): Promise<string> => {
     const { problem, missing = [], conflicts = [] } = redirect.status;
     const found = [...(problem === undefined ? [] : [problem]), ...missing, ...conflicts];
     return Promise.resolve(found.join("; ") || "as planned");
   };
-  return { name: "the redirect", before: ask, after: ask };
+  return { name: "the redirect", before: check, after: check };
 }
